@@ -120,10 +120,10 @@ func (j *Judge) engineFailure() string {
 	return fmt.Sprintf("engine %s made no progress for %v, %s", name, j.limits.Prefill, overPrompt)
 }
 
-// hasIdleEngine reports whether one of several engines has no requests.
+// hasIdleEngine reports whether one of several engines has no requests, and is not stuck.
 func (j *Judge) hasIdleEngine() bool {
 	for _, engine := range j.engineStates() {
-		if engine.latest.Requests == 0 {
+		if engine.latest.Requests == 0 && !engine.stuck {
 			return true
 		}
 	}

@@ -55,8 +55,8 @@ type Report struct {
 	Unsure bool `json:"unsure,omitempty"`
 	// Causes are the requests that may have caused the stall.
 	Causes Causes `json:"causes,omitempty"`
-	// Large is the one of them that is much larger than any that the server has answered.
-	Large Causes `json:"large,omitempty"`
+	// LongPrompt is the one of them, if any, whose size alone would explain the stall.
+	LongPrompt Causes `json:"long_prompt,omitempty"`
 	// Slowed is evidence.Suspicion.Slowed.
 	Slowed bool `json:"slowed,omitempty"`
 	// Wrong is set if a canary has confirmed that the server's answers are wrong.
@@ -72,8 +72,8 @@ type Report struct {
 	Yields bool `json:"yields,omitempty"`
 	// Queued estimates how many of the Running requests wait at the server.
 	Queued int `json:"queued,omitempty"`
-	// Seated is how many requests the server itself has last reported as running.
-	Seated int `json:"seated,omitempty"`
+	// MostSeated is Window.MostSeated. It is 0 for a server without gauges.
+	MostSeated int `json:"most_seated,omitempty"`
 	// Seats is Window.Seats.
 	Seats int `json:"seats,omitempty"`
 	// Unlimited counts the requests that came while no Window applied.
@@ -158,11 +158,15 @@ func Even(servers []Server) {
 	slices.SortStableFunc(servers, func(a, b Server) int { return cmp.Compare(load(a), load(b)) })
 }
 
+// provenSeats is how many requests the server is known to run at once. Its gate's count is the second
+// choice, because that includes requests which the gauges do not show as queued yet.
+func (s Server) provenSeats() int { return cmp.Or(s.MostSeated, s.Running-s.Queued) }
+
 // size is the window by which a server's load is compared. The learned window of one that has not
 // been full is only a guess. It counts as that of largest, which has the most Seats, until the
 // server runs more than those.
 func (s Server) size(largest Server) int {
-	if s.Learned && s.Seats == 0 && largest.Seats > 0 && s.Seated <= largest.Seats {
+	if s.Learned && s.Seats == 0 && largest.Seats > 0 && s.provenSeats() <= largest.Seats {
 		return min(s.Window, largest.Window)
 	}
 	return s.Window
@@ -228,7 +232,7 @@ func Seats(servers []Server, s Server) int {
 	for _, other := range servers {
 		largest = max(largest, other.Seats)
 	}
-	if s.Seated > largest {
+	if s.provenSeats() > largest {
 		return s.Seats
 	}
 	return cmp.Or(s.Seats, largest)

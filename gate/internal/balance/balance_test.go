@@ -57,7 +57,7 @@ func TestLimit_RemembersTheSeats(t *testing.T) {
 		"all have more to do":      {4, 4, 9, 10},
 	} {
 		servers := three(
-			Report{Running: c.running, Seated: c.running, Seats: c.own},
+			Report{Running: c.running, Seats: c.own},
 			Report{Running: c.running, Seats: c.other},
 			Report{Running: c.running},
 		)
@@ -68,7 +68,7 @@ func TestLimit_RemembersTheSeats(t *testing.T) {
 }
 
 func TestSeats_RequestsThatGaugesDoNotShowYetMayBeWaiting(t *testing.T) {
-	servers := three(Report{Running: 7, Seated: 4}, Report{Seats: 4}, Report{})
+	servers := three(Report{Running: 7, MostSeated: 4}, Report{Seats: 4}, Report{})
 	if got := Seats(servers, servers[0]); got != 4 {
 		t.Errorf("%d seats, want 4", got)
 	}
@@ -79,12 +79,14 @@ func TestEven_AGuessedWindowDoesNotMakeAServerLarger(t *testing.T) {
 		report Report
 		want   string
 	}{
-		"it has not been full":       {Report{Running: 6, Seated: 4, Window: 16, Learned: true}, "b"},
-		"it runs more than others":   {Report{Running: 6, Seated: 6, Window: 16, Learned: true}, "a"},
-		"it was full at a high load": {Report{Running: 4, Seated: 4, Window: 16, Learned: true, Seats: 15}, "a"},
-		"its capacity is declared":   {Report{Running: 4, Seated: 4, Window: 16}, "a"},
+		"it has not been full":       {Report{Running: 6, MostSeated: 4, Window: 16, Learned: true}, "b"},
+		"it runs more than others":   {Report{Running: 6, MostSeated: 6, Window: 16, Learned: true}, "a"},
+		"it was full at a high load": {Report{Running: 4, MostSeated: 4, Window: 16, Learned: true, Seats: 15}, "a"},
+		"it has run more before":     {Report{Running: 4, MostSeated: 45, Window: 68, Learned: true}, "a"},
+		"it has release 0.5.0":       {Report{Running: 20, Window: 68, Learned: true}, "a"},
+		"its capacity is declared":   {Report{Running: 4, MostSeated: 4, Window: 16}, "a"},
 	} {
-		small := Report{Running: 3, Seated: 3, Window: 5, Learned: true, Seats: 4}
+		small := Report{Running: 3, MostSeated: 3, Window: 5, Learned: true, Seats: 4}
 		servers := three(c.report, small, small)
 		Even(servers)
 		if servers[0].Node != c.want {

@@ -10,6 +10,8 @@ const (
 	windowSample = 600 * time.Millisecond
 	// initialWindow is where a slow start begins.
 	initialWindow = 16
+	// maxUnseenWindow is how far a window doubles before the server has shown any running request.
+	maxUnseenWindow = 4 * initialWindow
 	// seatsMemory is short, because a server has fewer seats while its prompts are long.
 	seatsMemory = 5 * time.Minute
 )
@@ -25,6 +27,10 @@ type Window struct {
 	Seats int
 	// fullAt is when the server was last full.
 	fullAt time.Time
+	// MostSeated is the highest number of running requests that the server has reported. It starts
+	// over seatsMemory after mostSeatedAt.
+	MostSeated   int
+	mostSeatedAt time.Time
 
 	// probed is set if the caller calls Probe.
 	probed bool
@@ -100,13 +106,21 @@ func (w *Window) Observe(now time.Time, running, queued, load int) {
 	if r.running > w.Seats || now.Sub(w.fullAt) > seatsMemory {
 		w.Seats = 0
 	}
+	if r.running >= w.MostSeated || now.Sub(w.mostSeatedAt) > seatsMemory {
+		w.MostSeated = r.running
+		w.mostSeatedAt = now
+	}
 	elapsed := now.Sub(w.last.at)
 	w.peak = max(w.peak, load)
 	if elapsed < windowSample {
 		return
 	}
-	worksUnseen := r.running == 0 && w.output != w.sampledOutput && elapsed < 3*windowSample
+
+	// Output without running requests shows that the counts are old, but not how large the server is.
+	hadOutput := w.output != w.sampledOutput && elapsed < 3*windowSample
+	worksUnseen := hadOutput && r.running == 0 && 2*w.Size <= maxUnseenWindow
 	w.sampledOutput = w.output
+
 	switch hadQueue := w.last.queued > 0 && elapsed < 3*windowSample; {
 	case r.queued > 0 && hadQueue && r.running > 0 && r.running <= w.last.running:
 		// R may lack requests that have just ended.

@@ -109,6 +109,30 @@ func TestWindow_DoublesIfOutputShowsThatTheGaugesLag(t *testing.T) {
 	}
 }
 
+func TestWindow_OutputAloneDoublesItOnlyTwice(t *testing.T) {
+	w, now := SlowStart(), time.Now()
+	w.Observe(now, 0, 0, 1)
+	for i, want := range []int{32, 64, 72} {
+		now = now.Add(windowSample)
+		w.CountOutput(uint64(i + 1))
+		w.Observe(now, 0, 0, w.Size)
+		if w.Size != want {
+			t.Errorf("size %d, want %d", w.Size, want)
+		}
+	}
+}
+
+func TestWindow_RemembersTheMostSeatedForAWhile(t *testing.T) {
+	for later, want := range map[time.Duration]int{time.Minute: 40, 2 * seatsMemory: 1} {
+		w, now := SlowStart(), time.Now()
+		w.Observe(now, 40, 0, 40)
+		w.Observe(now.Add(later), 1, 0, 1)
+		if w.MostSeated != want {
+			t.Errorf("after %v: %d, want %d", later, w.MostSeated, want)
+		}
+	}
+}
+
 func TestWindow_GrowsFromTheLoadOfAnEarlierBatch(t *testing.T) {
 	w := SlowStart()
 	w.Observe(time.Now(), 0, 0, 48)

@@ -42,7 +42,7 @@ func (g *Gate) raceStalled(
 
 			// A request that may be the cause would stall the next server too. Unless the stall is
 			// certain, it may also just take that long.
-			nextIsNeeded := len(others) == 1 || (othersAreFull && report.Large.Has(call.ID))
+			nextIsNeeded := len(others) == 1 || (othersAreFull && report.LongPrompt.Has(call.ID))
 			stays := isSuspect && (nextIsNeeded || report.Unsure)
 			call.suspected.Store(stays)
 			if stays {

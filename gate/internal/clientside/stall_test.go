@@ -3,6 +3,7 @@
 package clientside_test
 
 import (
+	"context"
 	"io"
 	"net/http"
 	"strings"
@@ -20,6 +21,7 @@ import (
 // spilling is a pool of two servers that fills n1 first.
 type spilling struct {
 	entry *gatetest.Node
+	first *gatetest.Node
 	// status is that of n1.
 	status atomic.Pointer[gate.InstanceStatus]
 	// secondStatus is that of n2.
@@ -42,10 +44,10 @@ func newSpilling(t *testing.T, first, second http.Handler) *spilling {
 	}
 
 	w := gatetest.NewWorld(t)
-	primary := w.Add("n1", first, gatetest.InferenceGroup, pooled, reports(&s.status))
+	s.first = w.Add("n1", first, gatetest.InferenceGroup, pooled, reports(&s.status))
 	w.Add("n2", second, gatetest.InferenceGroup, pooled, reports(&s.secondStatus))
 	s.entry = w.Add("n3", nil, gatetest.InferenceGroup, pooled)
-	w.Serve(primary, 7)
+	w.Serve(s.first, 7)
 	gatetest.Until(t, gatetest.Equals("servers", func() int64 { return int64(len(s.entry.Pool())) }, 2))
 	return s
 }
@@ -138,6 +140,100 @@ func TestStall_TheCauseStaysOnADrainingServerThatHasRecovered(t *testing.T) {
 		first.respond <- struct{}{}
 		client.Receives("POST", "n1")
 	})
+}
+
+func TestStall_TheCauseLeavesASpareThatYields(t *testing.T) {
+	for name, opensStream := range map[string]bool{"before its response": false, "after its headers": true} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				hung := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+					if r.URL.Path != gatetest.ChatPath {
+						return
+					}
+					_, _ = io.Copy(io.Discard, r.Body)
+					if opensStream {
+						w.Header().Set("Content-Type", "text/event-stream")
+						_ = http.NewResponseController(w).Flush()
+					}
+					<-r.Context().Done()
+				})
+				second := &checkedServer{engine: gatetest.NewHalfway(t, 0)}
+				s := newSpilling(t, hung, second)
+				long := strings.Replace(checkedRequest, "marmot", strings.Repeat("word ", 400), 1)
+				gatetest.Visit(t, s.entry).Send(gatetest.RawRequest("POST", gatetest.ChatPath, long))
+				wait.Elapse(30 * time.Second)
+				if second.chats.Load() > 0 {
+					t.Fatal("the cause was copied")
+				}
+
+				ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+				defer cancel()
+				if err := s.first.Gate.Vacate(ctx, "default", time.Second, func() bool { return true }); err != nil {
+					t.Fatal(err)
+				}
+				wait.Elapse(time.Second)
+				if second.chats.Load() == 0 {
+					t.Error("it waits for a second server")
+				}
+			})
+		})
+	}
+}
+
+func TestStall_AStreamWithOutputIsNotTheCauseThatHasItsID(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		engine, blocked := gatetest.NewHalfway(t, 12), newManual("n1")
+		first := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.RawQuery == "blocks" {
+				blocked.ServeHTTP(w, r)
+				return
+			}
+			engine.ServeHTTP(w, r)
+		})
+		second := &checkedServer{engine: gatetest.NewHalfway(t, 0)}
+		s := newSpilling(t, first, second)
+		send := func(path, body string) {
+			request := gatetest.RawRequest("POST", path, body)
+			gatetest.Visit(t, s.entry).Send(strings.Replace(request, "\r\n", "\r\nX-Request-Id: shared\r\n", 1))
+		}
+		send(gatetest.ChatPath, checkedRequest)
+		wait.Elapse(100 * time.Millisecond)
+		send(gatetest.ChatPath+"?blocks", "{}")
+		<-blocked.arrived
+
+		suspicion := evidence.Suspicion{Stuck: 5 * time.Second, Unresponsive: time.Millisecond}
+		s.status.Store(&gate.InstanceStatus{Steps: 7, Suspicion: suspicion})
+		wait.Elapse(10 * time.Second)
+		if second.checks.Load() == 0 {
+			t.Error("the stream has stayed")
+		}
+		if len(blocked.canceled) > 0 {
+			t.Error("the cause has moved")
+		}
+	})
+}
+
+func TestPool_AQueueBesideAnIdleEngine(t *testing.T) {
+	for name, c := range map[string]struct {
+		queued     int
+		partlyIdle bool
+		capacity   int
+	}{
+		"no engine is idle":              {queued: 3, capacity: 8},
+		"the server has room":            {queued: 3, partlyIdle: true},
+		"no request reaches that engine": {queued: 40, partlyIdle: true, capacity: 8},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := newSpilling(t, newManual("n1"), newManual("n2"))
+				suspicion := evidence.Suspicion{PartlyIdle: c.partlyIdle}
+				s.status.Store(&gate.InstanceStatus{Steps: 7, Running: 8, Queued: c.queued, Suspicion: suspicion})
+				if got := s.first.Pool()[0]; got.Capacity != c.capacity || got.MostSeated != 8 {
+					t.Errorf("the report is %+v, want a capacity of %d and 8 seated", got, c.capacity)
+				}
+			})
+		})
+	}
 }
 
 func TestStall_AStalledServerIsBetterThanALostOne(t *testing.T) {

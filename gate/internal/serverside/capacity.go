@@ -24,6 +24,8 @@ const (
 	readinessInterval = 250 * time.Millisecond
 	// probePause gives a server the time to schedule the requests that it has just been sent.
 	probePause = 40 * time.Millisecond
+	// shortQueue is a length that the first burst may leave at one engine, however small that is.
+	shortQueue = 16
 )
 
 // declaredCapacity returns the configured capacity, or else the one that the server reports, or 0.
@@ -51,10 +53,10 @@ func (s *Server) capacity() int {
 	return declared
 }
 
-// overflow returns how many of a server's queued requests show that it is full. None does beside an
-// idle engine, which would run the next request at once.
+// overflow returns how many of a server's queued requests show that it is full. A short queue
+// beside an idle engine does not. A long one does, because requests evidently do not reach that engine.
 func (s InstanceStatus) overflow(queued int) int {
-	if s.Suspicion.PartlyIdle {
+	if s.Suspicion.PartlyIdle && queued <= max(s.Running, shortQueue) {
 		return 0
 	}
 	return queued

@@ -171,6 +171,7 @@ func (s *Server) Withdraw(ctx context.Context) (restore func()) {
 func (s *Server) Vacate(ctx context.Context, grace time.Duration, hurry func() bool) error {
 	s.slots.withdrawn.Add(1)
 	defer s.slots.withdrawn.Add(-1)
+	defer s.slots.yielding.Store(false)
 
 	timeout := grace
 	for {
@@ -178,7 +179,9 @@ func (s *Server) Vacate(ctx context.Context, grace time.Duration, hurry func() b
 		if err == nil || ctx.Err() != nil {
 			return err
 		}
-		if hurry() {
+		yielding := hurry()
+		s.slots.yielding.Store(yielding)
+		if yielding {
 			s.Raise(exchange.Event{Event: attempts.Yielding})
 		}
 		timeout = time.Second

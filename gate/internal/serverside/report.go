@@ -29,7 +29,6 @@ func (s *Server) Report() balance.Report {
 
 	report := balance.Report{
 		Running:       s.Count().Load(),
-		Seated:        status.Running,
 		Capacity:      s.capacity(),
 		Weight:        cmp.Or(s.Weight, 1),
 		StoresNothing: s.storesNothing.Load(),
@@ -48,6 +47,7 @@ func (s *Server) Report() balance.Report {
 	report.Pace = s.slots.meter.Pace(now)
 	report.Latest = max(report.Latest, status.Suspicion.TokenTime)
 	report.Window = s.declaredCapacity()
+	report.MostSeated = max(s.slots.window.MostSeated, status.Running)
 	report.Stalled = s.observeStall(now, status, waits{}) // only observeWork measures the waits
 	if report.Stalled {
 		s.describeStall(&report, status, now)

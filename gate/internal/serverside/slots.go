@@ -23,6 +23,8 @@ type slots struct {
 	cordoned atomic.Int64
 	// withdrawn counts the calls of Withdraw, Vacate and Quiesce that are in effect.
 	withdrawn atomic.Int64
+	// yielding is set while Vacate hurries.
+	yielding atomic.Bool
 	// probeWanted wakes probeLoad. It is nil for a server that is not probed.
 	probeWanted chan struct{}
 

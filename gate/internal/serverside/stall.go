@@ -30,6 +30,8 @@ const (
 	admissionTime = 50 * time.Millisecond
 	// minLargeRequest is the size in bytes up to which each request is ordinary.
 	minLargeRequest = 1 << 10
+	// minLongPrompt is the size in bytes from which a healthy engine may need seconds for a prompt.
+	minLongPrompt = 16 << 10
 )
 
 // causes are the requests that may have caused the current stall. None of them had any output when
@@ -254,8 +256,11 @@ func oldestInLine(candidates []*exchange.Attempt) (oldest *exchange.Attempt) {
 func (s *Server) describeStall(report *balance.Report, status InstanceStatus, now time.Time) {
 	found := &s.slots.causes
 	report.Unsure = s.slots.stall.Unsure
-	if found.large != nil {
-		report.Large = report.Large.With(found.large.Request.ID)
+	if s.slots.yielding.Load() {
+		return // all requests have to leave
+	}
+	if found.large != nil && found.large.Request.Length >= minLongPrompt {
+		report.LongPrompt = report.LongPrompt.With(found.large.Request.ID)
 	}
 
 	// The more that is known about the engine, the fewer requests need to stay with it.
