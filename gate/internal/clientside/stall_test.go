@@ -196,19 +196,20 @@ func TestStall_AStreamWithOutputIsNotTheCauseThatHasItsID(t *testing.T) {
 			request := gatetest.RawRequest("POST", path, body)
 			gatetest.Visit(t, s.entry).Send(strings.Replace(request, "\r\n", "\r\nX-Request-Id: shared\r\n", 1))
 		}
-		send(gatetest.ChatPath, checkedRequest)
-		wait.Elapse(100 * time.Millisecond)
 		send(gatetest.ChatPath+"?blocks", "{}")
 		<-blocked.arrived
+		wait.Elapse(time.Second)
+		send(gatetest.ChatPath, checkedRequest)
+		wait.Elapse(4 * time.Second)
 
-		suspicion := evidence.Suspicion{Stuck: 5 * time.Second, Unresponsive: time.Millisecond}
+		suspicion := evidence.Suspicion{Stuck: 5 * time.Second, Unresponsive: 5 * time.Second}
 		s.status.Store(&gate.InstanceStatus{Steps: 7, Suspicion: suspicion})
 		wait.Elapse(10 * time.Second)
 		if second.checks.Load() == 0 {
 			t.Error("the stream has stayed")
 		}
-		if len(blocked.canceled) > 0 {
-			t.Error("the cause has moved")
+		if !s.first.ServerSide.Server("default").Report().Causes.Has("shared") {
+			t.Error("the report does not name the cause")
 		}
 	})
 }
