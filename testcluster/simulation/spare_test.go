@@ -535,6 +535,8 @@ func TestRareSeeds_Spares(t *testing.T) {
 		"starts fail while another group needs the GPU": 121372,
 		"two of three servers become slow":              121472,
 		"a blocked spare gives up its GPU":              280348,
+		"an urgent request follows a slow start":        320389,
+		"a request is large only at first":              320067,
 	} {
 		t.Run(name, func(t *testing.T) { simulateSpares(t, seed) })
 	}

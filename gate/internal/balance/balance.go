@@ -76,7 +76,7 @@ type Report struct {
 	MostSeated int `json:"most_seated,omitempty"`
 	// Seats is Window.Seats.
 	Seats int `json:"seats,omitempty"`
-	// Unlimited counts the requests that came while no Window applied.
+	// Unlimited counts the requests that came while no Window applied, or only a guessed one.
 	Unlimited int `json:"unlimited,omitempty"`
 	Offer
 	Pace

@@ -27,6 +27,8 @@ type Window struct {
 	Seats int
 	// fullAt is when the server was last full.
 	fullAt time.Time
+	// FirstFullAt is when it was full for the first time, or zero. Until then, Size is a guess.
+	FirstFullAt time.Time
 	// MostSeated is the highest number of running requests that the server has reported. It starts
 	// over seatsMemory after mostSeatedAt.
 	MostSeated   int
@@ -127,6 +129,9 @@ func (w *Window) Observe(now time.Time, running, queued, load int) {
 		w.Size = w.last.enough()
 		w.Seats = w.last.running
 		w.fullAt = now
+		if !w.wasFull {
+			w.FirstFullAt = now
+		}
 		w.wasFull = true
 		w.settled = true
 	case w.Size == 0:

@@ -225,14 +225,15 @@ func (s *Server) observeWork(running []*exchange.Attempt, now time.Time) {
 	mixed := namesSeveralModels(running)
 	yields := slices.ContainsFunc(running, func(attempt *exchange.Attempt) bool { return attempt.Yields })
 	waiting := s.waitsOf(running, status, now)
+
+	s.slots.mu.Lock()
 	unlimited := 0
 	for _, attempt := range running {
-		if attempt.Slot && attempt.Unlimited {
+		cameInSlowStart := attempt.Began().Before(s.slots.window.FirstFullAt)
+		if attempt.Slot && (attempt.Unlimited || cameInSlowStart) {
 			unlimited++
 		}
 	}
-
-	s.slots.mu.Lock()
 	s.observeStall(now, status, waiting)
 	s.slots.yields = yields
 	s.slots.unlimited = unlimited

@@ -183,7 +183,7 @@ func (s *Server) findCauses(now, since time.Time, status InstanceStatus, waiting
 	slices.SortFunc(candidates, func(a, b *exchange.Attempt) int {
 		return cmp.Or(cmp.Compare(b.Request.Length, a.Request.Length), b.Began().Compare(a.Began()))
 	})
-	if largest := candidates[0]; largest.Request.Length > max(minLargeRequest, 2*s.largestAnswered.Load()) {
+	if largest := candidates[0]; s.isLarge(largest) {
 		found.large = largest
 	}
 
@@ -201,6 +201,11 @@ func (s *Server) findCauses(now, since time.Time, status InstanceStatus, waiting
 		}
 	}
 	return found
+}
+
+// isLarge reports whether a request has more than twice the size of any that the server has answered.
+func (s *Server) isLarge(attempt *exchange.Attempt) bool {
+	return attempt.Request.Length > max(minLargeRequest, 2*s.largestAnswered.Load())
 }
 
 // lastStep returns when a request must have come if the engine has admitted it with its last step,
@@ -258,6 +263,9 @@ func (s *Server) describeStall(report *balance.Report, status InstanceStatus, no
 	report.Unsure = s.slots.stall.Unsure
 	if s.slots.yielding.Load() {
 		return // all requests have to leave
+	}
+	if found.large != nil && !s.isLarge(found.large) {
+		found.large = nil // another engine has answered a request of that size since
 	}
 	if found.large != nil && found.large.Request.Length >= minLongPrompt {
 		report.LongPrompt = report.LongPrompt.With(found.large.Request.ID)
