@@ -36,8 +36,6 @@ type Window struct {
 
 	// probed is set if the caller calls Probe.
 	probed bool
-	// wasFull is set once the server has been full.
-	wasFull bool
 	// settled is set from when the server is full until it takes more requests.
 	settled bool
 	// lastProbe is more current than a health check.
@@ -66,6 +64,9 @@ func (r reading) enough() int { return r.running + max(1, r.running/16) }
 // runs its requests. So even the first burst waits at the gates.
 func SlowStart() Window { return Window{Size: initialWindow, probed: true} }
 
+// wasFull reports whether the server has ever been full.
+func (w *Window) wasFull() bool { return !w.FirstFullAt.IsZero() }
+
 // WantsProbe reports whether the window may be holding back requests that the server could run.
 func (w *Window) WantsProbe(load int) bool { return w.probed && !w.settled && load >= w.Size }
 
@@ -84,7 +85,7 @@ func (w *Window) Probe(now time.Time, running, queued int) {
 // grow keeps a window that has not settled ahead of the server.
 func (w *Window) grow(r reading) {
 	size := r.enough() // it may still be reading the prompts of a burst
-	if r.queued == 0 && (!w.wasFull || r.running >= w.Size) {
+	if r.queued == 0 && (!w.wasFull() || r.running >= w.Size) {
 		size = r.running + r.running/2
 	}
 	if w.probed && !w.settled && size > w.Size {
@@ -102,7 +103,7 @@ func (w *Window) Observe(now time.Time, running, queued, load int) {
 	if now.Sub(w.lastProbe.at) < windowSample {
 		r.running = w.lastProbe.running
 		r.queued = w.lastProbe.queued
-	} else if !w.wasFull {
+	} else if !w.wasFull() {
 		w.grow(r)
 	}
 	if r.running > w.Seats || now.Sub(w.fullAt) > seatsMemory {
@@ -129,22 +130,21 @@ func (w *Window) Observe(now time.Time, running, queued, load int) {
 		w.Size = w.last.enough()
 		w.Seats = w.last.running
 		w.fullAt = now
-		if !w.wasFull {
+		if !w.wasFull() {
 			w.FirstFullAt = now
 		}
-		w.wasFull = true
 		w.settled = true
 	case w.Size == 0:
 	case r.queued > 0:
 		w.Size = max(w.Size, r.enough())
 	case r.running < w.Size && (w.peak < w.Size || hadQueue): // the window is not what limits the server
-	case w.probed && !w.wasFull && (r.running >= initialWindow || worksUnseen): // its counts may lag behind
+	case w.probed && !w.wasFull() && (r.running >= initialWindow || worksUnseen): // its counts may lag behind
 		w.Size *= 2
 	case w.probed && (r.running > w.Size/2 || w.admitted < 2*w.Size):
 		// It is nearly full, or its requests have not reached the scheduler yet. Probes will show
 		// if it has room.
 		step := max(1, w.Size/16)
-		if !w.wasFull { // its counts may be from before the burst
+		if !w.wasFull() { // its counts may be from before the burst
 			w.Size = max(w.Size, load) // a batch may have come before the window applied
 			step = max(1, w.Size/8)
 		}

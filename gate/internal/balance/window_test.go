@@ -68,7 +68,7 @@ func TestWindow_SlowStartKeepsTheFirstBurstAtTheGates(t *testing.T) {
 
 // A full server's queue is empty while the next requests are on their way.
 func TestWindow_GrowsLittleWhenAFullServerHasNoQueue(t *testing.T) {
-	w := Window{Size: 34, probed: true, wasFull: true, settled: true}
+	w := Window{Size: 34, probed: true, FirstFullAt: time.Now(), settled: true}
 	w.Observe(time.Now(), 31, 0, 34)
 	if w.Size != 36 || !w.WantsProbe(36) {
 		t.Errorf("%+v", w)
