@@ -233,11 +233,14 @@ func TestGRPC_PromoteRepeatedUnderWatch(t *testing.T) {
 func TestGRPC_PromoteWithoutStatus(t *testing.T) {
 	addr, stop := serve(t, "127.0.0.1:0", bare{}, nil)
 	in := open(t, instance.Config{Kind: "grpc", Target: addr})
-	startWatch(t, in).until(t, "ready", isState(ready))
+	seen := startWatch(t, in)
+	seen.until(t, "ready", isState(ready))
 	if _, err := in.Promote(within(t, patience), instance.Promotion{Epoch: 5}); err != nil {
 		t.Fatal(err)
 	}
 	stop()
+	// Until the client has seen the connection close, a call is sent and its outcome is unknown.
+	seen.until(t, "not ready", func(st instance.Status) bool { return st.State != ready })
 	_, err := in.Promote(within(t, patience), instance.Promotion{Epoch: 6})
 	wantIs(t, err, hastate.ErrPrecondition)
 	// It comes back: no back-off is waited out.
