@@ -64,7 +64,7 @@ func (j *Judge) checkEngines(askedAt time.Duration, engines *evidence.Engines) {
 		// An engine that hangs in its first step shows no requests, but the gate misses them.
 		owesStep := reading.Requests > 0 || canaryWaits || gateSawStall
 		hasWork := owesStep || j.gate.missing
-		certainlyHasWork := owesStep || waitsLong
+		certainlyHasWork := owesStep || (waitsLong && !j.gaugesMayLag())
 		givenUp := engine.stuck && still >= j.limits.Prefill && !j.engineHangs(engine)
 		switch {
 		case moved || givenUp || (!hasWork && !engine.stuck):
@@ -75,6 +75,12 @@ func (j *Judge) checkEngines(askedAt time.Duration, engines *evidence.Engines) {
 		}
 		current[name] = engine
 	}
+}
+
+// gaugesMayLag reports whether the counters show as many requests as the gate has waited for at a
+// recent reading. While the load grows, gauges that lag miss requests all the time, but not the same.
+func (j *Judge) gaugesMayLag() bool {
+	return int(requests(j.counters.latest)) >= slices.Min(j.gate.recentlyWaiting[:])
 }
 
 // trackOldest reports whether two readings have shown no request at all, after one had waited for

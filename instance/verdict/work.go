@@ -18,6 +18,8 @@ const (
 	unresponsiveIntervals = 6
 	// suspiciousRun is how many bad answers in a row call for a canary.
 	suspiciousRun = 3
+	// lagReadings is within how many readings a server's gauges are expected to show a request.
+	lagReadings = 8
 )
 
 // gateState is what a gate has seen of the server's requests. Times are those of Judge.watched.
@@ -48,6 +50,8 @@ type gateState struct {
 
 	// missing is set while the gate waits for more requests than the counters show.
 	missing bool
+	// recentlyWaiting has work.Waiting at the last readings, the latest first.
+	recentlyWaiting [lagReadings]int
 	// missingSince is when that began.
 	missingSince time.Duration
 	// oldestMissedAt is when the counters last showed no request, although one had waited long.
@@ -253,6 +257,8 @@ func (j *Judge) trackMissing() {
 		gate.missingSince = j.watched
 	}
 	gate.missing = missing
+	copy(gate.recentlyWaiting[1:], gate.recentlyWaiting[:])
+	gate.recentlyWaiting[0] = gate.work.Waiting
 
 	// Only a canary would end this suspicion.
 	lasts := missing && j.watched-gate.missingSince >= j.limits.Idle

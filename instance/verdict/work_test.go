@@ -282,6 +282,35 @@ func TestJudge_EnginesAreJudgedApart(t *testing.T) {
 	}
 }
 
+func TestJudge_GaugesThatLagBehindAGrowingLoad(t *testing.T) {
+	const lag = 6 // in readings
+	g := newGated()
+	g.readErr = nil
+	g.canaryResult = nil
+	running := uint32(0)
+	works := func() {
+		steps := g.reading.Steps + 1
+		g.reading = preset.Progress{Steps: steps, Completed: steps, Running: running}
+		g.reading.Engines = &evidence.Engines{"0": {Steps: steps, Requests: running}, "1": {}}
+		g.work.Output++
+		g.work.Waiting = int(running) + lag
+		g.work.LongestWait += quick.Interval
+	}
+
+	g.pass(2*stuckIntervals*quick.Interval, func() {
+		running++
+		works()
+	})
+	if engine := g.Verdict().Suspicion.Engine; engine != "" {
+		t.Errorf("the idle engine %s is stuck", engine)
+	}
+
+	g.pass(lagReadings*quick.Interval, works)
+	if engine := g.Verdict().Suspicion.Engine; engine != "1" {
+		t.Errorf("the last requests have not shown up, and engine %q is stuck", engine)
+	}
+}
+
 func TestJudge_AQueueBesideAnIdleEngine(t *testing.T) {
 	for second, want := range map[uint32]bool{0: true, 1: false} {
 		g := newGated()
