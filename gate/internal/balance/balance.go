@@ -51,8 +51,10 @@ type Report struct {
 	Mixed   bool `json:"mixed,omitempty"`
 	Stalled bool `json:"stalled,omitempty"`
 	// Unsure is set if the stall may only be a request that takes long. Release 0.5.0 sends neither
-	// this field nor the next four.
+	// this field nor the next five.
 	Unsure bool `json:"unsure,omitempty"`
+	// Blocked is set if the stalled server does not even respond to health checks.
+	Blocked bool `json:"blocked,omitempty"`
 	// Causes are the requests that may have caused the stall.
 	Causes Causes `json:"causes,omitempty"`
 	// LongPrompt is the one of them, if any, whose size alone would explain the stall.

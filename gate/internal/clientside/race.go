@@ -30,6 +30,8 @@ type secondAttempt struct {
 	waitingSince int64
 	// stream is the one that the client's call had when the race began, or nil.
 	stream *resumable
+	// hadOutput is set if that stream had had output, from the first attempt or an earlier one.
+	hadOutput bool
 	// cause is what is wrong with the first attempt.
 	cause error
 	// mayWait lets the second attempt queue, with priority, when all servers are full.
@@ -158,6 +160,7 @@ func (g *Gate) newSecondAttempt(first *exchange.Attempt, now time.Time, cause er
 		first:        first,
 		waitingSince: since,
 		stream:       stream,
+		hadOutput:    first.Outputs() > 0 || (stream != nil && stream.splicer.Delivered()),
 		cause:        cause,
 		mayWait:      mayWait,
 		won:          make(chan struct{}),
@@ -361,7 +364,7 @@ func (c *call) dropSecond(first *exchange.Attempt) {
 
 // endNeedlessRace cancels the second attempt that races first, if first has delivered something or
 // its server is no longer in trouble. A stream that has stalled must deliver, because its server
-// may have other engines that work.
+// may have other engines that work, or may keep it in its queue.
 func endNeedlessRace(first *exchange.Attempt, inTrouble bool) {
 	call := callOf(first.Request)
 	if call == nil {
@@ -378,7 +381,7 @@ func endNeedlessRace(first *exchange.Attempt, inTrouble bool) {
 	}
 	// Each delivery ends the attempt's current wait.
 	delivered := first.WaitingSince() != call.second.waitingSince
-	streamStalled := first.Outputs() > 0 && errors.Is(call.second.cause, exchange.ErrStalled)
+	streamStalled := call.second.hadOutput && errors.Is(call.second.cause, exchange.ErrStalled)
 	if delivered || (!inTrouble && !streamStalled) {
 		call.dropSecond(first)
 	}

@@ -21,6 +21,9 @@ import (
 type scriptedAttempt struct {
 	// reads is the time until it responds with one word.
 	reads time.Duration
+	// status, unless it is nil, is what the server reports from the start of the attempt. The server
+	// then sends its headers at once, as vLLM does.
+	status *gate.InstanceStatus
 	// It then finishes the stream, unless one of these is set.
 	crashes, hangs bool
 }
@@ -30,6 +33,7 @@ type scriptedPool struct {
 	// script has an entry for each attempt. The last one repeats.
 	script   []scriptedAttempt
 	attempts atomic.Int64
+	nodes    []*gatetest.Node
 }
 
 // start returns a gate in front of the pool.
@@ -42,37 +46,44 @@ func (p *scriptedPool) start(t *testing.T) *gatetest.Node {
 	}
 
 	w := gatetest.NewWorld(t)
-	var nodes []*gatetest.Node
 	for _, name := range names {
 		var status atomic.Pointer[gate.InstanceStatus]
 		status.Store(&gate.InstanceStatus{Steps: 7})
 		reports := func(c *gate.Config) {
 			c.Instances[0].Status = func() gate.InstanceStatus { return *status.Load() }
 		}
-		nodes = append(nodes, w.Add(name, p.server(&status), gatetest.InferenceGroup, pooled, reports))
+		p.nodes = append(p.nodes, w.Add(name, p.server(&status), gatetest.InferenceGroup, pooled, reports))
 	}
 	entry := w.Add("entry", nil, gatetest.InferenceGroup, pooled)
-	w.Serve(nodes[0], 7)
+	w.Serve(p.nodes[0], 7)
 	gatetest.Until(t, gatetest.Equals("servers", func() int64 { return int64(len(entry.Pool())) }, 4))
 	return entry
 }
 
 func (p *scriptedPool) server(status *atomic.Pointer[gate.InstanceStatus]) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		if r.URL.Path == gatetest.ChatPath { // see occupy
+			status.Store(&gate.InstanceStatus{Steps: 7, Running: 1})
+			<-r.Context().Done()
+		}
 		if r.URL.Path != gatetest.TextPath {
 			return
 		}
-		_, _ = io.Copy(io.Discard, r.Body)
 		attempt := p.script[min(int(p.attempts.Add(1)), len(p.script))-1]
 		send := func(data string) {
 			_, _ = io.WriteString(w, "data: "+data+"\n\n")
+			_ = http.NewResponseController(w).Flush()
+		}
+		w.Header().Set("Content-Type", "text/event-stream")
+		if attempt.status != nil {
+			status.Store(attempt.status)
 			_ = http.NewResponseController(w).Flush()
 		}
 		if retry.Sleep(r.Context(), attempt.reads) != nil {
 			return
 		}
 
-		w.Header().Set("Content-Type", "text/event-stream")
 		send(`{"id":"c","choices":[{"index":0,"text":" word","finish_reason":null}]}`)
 		_ = retry.Sleep(r.Context(), time.Second)
 		switch {
@@ -86,6 +97,25 @@ func (p *scriptedPool) server(status *atomic.Pointer[gate.InstanceStatus]) http.
 			send("[DONE]")
 		}
 	}
+}
+
+// streamWords returns how many words a client gets. Its stream must end within 40 s.
+func streamWords(t *testing.T, entry *gatetest.Node) int {
+	t.Helper()
+	body := strings.NewReader(gatetest.Completion(gatetest.TextPath, ""))
+	url := "http://" + entry.Address + gatetest.TextPath
+	req, _ := http.NewRequestWithContext(t.Context(), "POST", url, body)
+	client := &http.Client{Transport: gatetest.Browser(t).Transport, Timeout: 40 * time.Second}
+	res, err := client.Do(req)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer res.Body.Close()
+	text, err := io.ReadAll(res.Body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return strings.Count(string(text), " word")
 }
 
 func TestStall_AStreamLeavesASecondServer(t *testing.T) {
@@ -107,25 +137,38 @@ func TestStall_AStreamLeavesASecondServer(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				pool := &scriptedPool{script: script}
-				entry := pool.start(t)
-
-				body := strings.NewReader(gatetest.Completion(gatetest.TextPath, ""))
-				url := "http://" + entry.Address + gatetest.TextPath
-				req, _ := http.NewRequestWithContext(t.Context(), "POST", url, body)
-				client := &http.Client{Transport: gatetest.Browser(t).Transport, Timeout: 40 * time.Second}
-				res, err := client.Do(req)
-				if err != nil {
-					t.Fatal(err)
-				}
-				defer res.Body.Close()
-				text, err := io.ReadAll(res.Body)
+				words := streamWords(t, pool.start(t))
 
 				// One attempt of each script is given up before its word.
-				if words := strings.Count(string(text), " word"); err != nil || words != len(script)-1 {
-					t.Errorf("%d words: %v", words, err)
+				if words != len(script)-1 {
+					t.Errorf("%d words", words)
 				}
 				if attempts := int(pool.attempts.Load()); attempts != len(script) {
 					t.Errorf("%d attempts, want %d", attempts, len(script))
+				}
+			})
+		})
+	}
+}
+
+func TestStall_ASecondAttemptAtAServerWithoutCounters(t *testing.T) {
+	for name, c := range map[string]struct {
+		unresponsive time.Duration
+		attempts     int64
+	}{
+		"it leaves a blocked front end":   {5 * time.Second, 3},
+		"it may be buffering a tool call": {0, 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				suspicion := evidence.Suspicion{Stuck: 20 * time.Second, Unresponsive: c.unresponsive}
+				pool := &scriptedPool{script: []scriptedAttempt{
+					{hangs: true},
+					{reads: 20 * time.Second, status: &gate.InstanceStatus{Suspicion: suspicion}},
+					{},
+				}}
+				if words := streamWords(t, pool.start(t)); words != 2 || pool.attempts.Load() != c.attempts {
+					t.Errorf("%d words in %d attempts, want 2 in %d", words, pool.attempts.Load(), c.attempts)
 				}
 			})
 		})

@@ -12,21 +12,28 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 )
 
-// secondServerTime is how long a request that may have hung its server waits for a second working
-// one. After that it gets the last one, because it is more likely to be a bystander than to fail
-// there.
-const secondServerTime = 2 * time.Minute
+const (
+	// secondServerTime is how long a request that may have hung its server waits for a second working
+	// one. After that it gets the last one, because it is more likely to be a bystander than to fail
+	// there.
+	secondServerTime = 2 * time.Minute
+	// maxQueuedPause is how long a resumed stream waits in one server's queue before it is raced. If
+	// its prompt stalls that server instead, the server has reported that by then.
+	maxQueuedPause = 2 * balance.StallTime
+)
 
 // raceStalled starts second attempts for the requests that a stalled server holds up. others are the
 // servers that work.
 func (g *Gate) raceStalled(
 	pool *pool,
+	node string,
 	running []*exchange.Attempt,
 	now time.Time,
 	report balance.Report,
 	others []balance.Server,
 ) {
-	minWait := silenceTime
+	// Another engine of the server may work, and its first output needs a round trip.
+	minWait := silenceTime + pool.gates.RoundTrip(node, pool.group)
 	if report.Unsure {
 		minWait = balance.StallTime // a request that has just come may well be running
 	}
@@ -34,7 +41,7 @@ func (g *Gate) raceStalled(
 	g.race(running, now, attempts.Stalled, raceTerms{
 		minWait:     minWait,
 		mayWait:     true,
-		unsure:      report.Unsure,
+		unsure:      report.Unsure && !report.Blocked,
 		canContinue: pool.canContinue(report, others),
 		allows: func(call *call, attempt *exchange.Attempt) bool {
 			// Other requests may have the same ID, such as the gate's own for this stream.
@@ -89,6 +96,35 @@ func (g *Gate) raceSilentStreams(pool *pool, node string, running []*exchange.At
 		hasRoom: pool.hasRoom(others),
 		allows:  func(call *call, _ *exchange.Attempt) bool { return call.allowance().MayRaceSilentStream() },
 	})
+}
+
+// raceQueuedStreams starts second attempts for the resumed streams that wait at a server with a
+// queue, if another server has none. The pool is often full when a server fails, and has room again
+// once that has restarted or a spare has come.
+func (g *Gate) raceQueuedStreams(pool *pool, running []*exchange.Attempt, now time.Time) {
+	var queued []*exchange.Attempt
+	for _, attempt := range running {
+		call := callOf(attempt.Request)
+		if call == nil || attempt.Outputs() > 0 || !attempt.Waited(now, maxQueuedPause) {
+			continue
+		}
+		if call.allowance().MayRaceStall(now) && call.isContinuedBy(attempt) {
+			queued = append(queued, attempt)
+		}
+	}
+	if len(queued) == 0 {
+		return
+	}
+
+	others := only(pool.servers(), func(s balance.Server) bool { return s.Queued == 0 && pool.isWorking(s) })
+	g.race(queued, now, attempts.Stalled, raceTerms{minWait: maxQueuedPause, hasRoom: pool.hasRoom(others)})
+}
+
+// isContinuedBy reports whether attempt is the current one of a stream whose client has had output.
+func (c *call) isContinuedBy(attempt *exchange.Attempt) bool {
+	stream, unlock := c.lockWithStream()
+	defer unlock()
+	return attempt == c.attempt && stream != nil && stream.active && stream.splicer.Delivered()
 }
 
 // awaitSecondServer keeps a request from the last working server, if its own has failed while the

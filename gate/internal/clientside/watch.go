@@ -204,7 +204,8 @@ func (g *Gate) checkMember(pool *pool, server attempts.Server, running []*exchan
 	}
 
 	// End the races that are no longer needed.
-	inTrouble := silent || report.Stalled || !report.Accepting
+	inTrouble := silent || report.Stalled || report.Wrong || !report.Accepting ||
+		g.cfg.Peers.HasSilentConnection(server.Node)
 	for _, attempt := range running {
 		endNeedlessRace(attempt, inTrouble)
 	}
@@ -212,6 +213,9 @@ func (g *Gate) checkMember(pool *pool, server attempts.Server, running []*exchan
 	// An attempt leaves only for a server that works.
 	if !silent && !report.Stalled {
 		g.raceSilentStreams(pool, node, running, now)
+		if report.Queued > 0 {
+			g.raceQueuedStreams(pool, running, now)
+		}
 	}
 	if !silent && !report.Stalled && !report.Draining {
 		return
@@ -234,7 +238,7 @@ func (g *Gate) checkMember(pool *pool, server attempts.Server, running []*exchan
 			})
 		}
 	case report.Stalled:
-		g.raceStalled(pool, running, now, report, others)
+		g.raceStalled(pool, node, running, now, report, others)
 	default: // it is draining
 		event := exchange.Event{Event: attempts.Withdrawing, CanContinue: pool.canContinue(report, others)}
 		g.cfg.Attempts.Raise(server, event)

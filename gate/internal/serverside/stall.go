@@ -261,6 +261,7 @@ func oldestInLine(candidates []*exchange.Attempt) (oldest *exchange.Attempt) {
 func (s *Server) describeStall(report *balance.Report, status InstanceStatus, now time.Time) {
 	found := &s.slots.causes
 	report.Unsure = s.slots.stall.Unsure
+	report.Blocked = found.blocked
 	if s.slots.yielding.Load() {
 		return // all requests have to leave
 	}

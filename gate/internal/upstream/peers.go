@@ -30,8 +30,11 @@ type Peers struct {
 	Transports
 	self    string
 	cluster routing.Cluster
-	// sockets has a sockets.Monitored key for each HTTP/1.1 connection, and some closed ones.
+	// sockets has a sockets.Monitored key for each HTTP/1.1 connection, and some closed ones. The
+	// value is its node.
 	sockets sync.Map
+	// silentNodes had a silent connection in the last round of Run. It may be nil.
+	silentNodes atomic.Pointer[map[string]bool]
 	// pollPassed and pollFailed are set if any poll has done so since the last round of Run.
 	pollPassed, pollFailed atomic.Bool
 }
@@ -69,7 +72,7 @@ func (p *Peers) dialer(alpn string, limit time.Duration) dialFunc {
 		}
 		conn, err := dialSocket(ctx, dialer, peer.Address)
 		if w, ok := conn.(sockets.Monitored); ok && limit == 0 {
-			p.sockets.Store(w, nil)
+			p.sockets.Store(w, node)
 		}
 		if err != nil || peer.Certificate == "" {
 			return conn, err

@@ -39,6 +39,7 @@ func (p *Peers) Run(ctx context.Context) {
 	var lastFailure time.Time
 	retry.Every(ctx, probeInterval, func() {
 		p.CloseSilent(ackTimeout)
+		p.findSilent()
 
 		workingRounds++
 		if !p.pollPassed.Swap(false) {
@@ -52,6 +53,26 @@ func (p *Peers) Run(ctx context.Context) {
 			p.closeIf(func(s sockets.Silence) bool { return s.MissedProbes >= maxMissedProbes })
 		}
 	})
+}
+
+// HasSilentConnection reports whether a connection to a node's gate gets no acknowledgments. After a
+// change of address that lasts for a while, although polls pass on new connections.
+func (p *Peers) HasSilentConnection(node string) bool {
+	nodes := p.silentNodes.Load()
+	return nodes != nil && (*nodes)[node]
+}
+
+// findSilent updates silentNodes.
+func (p *Peers) findSilent() {
+	nodes := map[string]bool{}
+	for conn, node := range p.sockets.Range {
+		// The response to one probe may still be on its way.
+		silence, open := conn.(sockets.Monitored).Silence()
+		if open && (silence.MissedProbes > 1 || silence.Unacknowledged > 2*probeInterval) {
+			nodes[node.(string)] = true
+		}
+	}
+	p.silentNodes.Store(&nodes)
 }
 
 // CloseSilent closes the connections whose other end has acknowledged nothing for limit.

@@ -51,7 +51,7 @@ func TestRun_KeepsConnectionsThroughADropout(t *testing.T) {
 				began := time.Now()
 				conn := &silentConn{from: began, to: began.Add(c.silentFor)}
 				p := NewPeers("n1", nil)
-				p.sockets.Store(conn, nil)
+				p.sockets.Store(conn, "n2")
 				go p.Run(t.Context())
 
 				for time.Since(began) < dropout+5*time.Second {
@@ -69,4 +69,21 @@ func TestRun_KeepsConnectionsThroughADropout(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestHasSilentConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := NewPeers("n1", nil)
+		p.sockets.Store(&silentConn{from: time.Now(), to: time.Now().Add(4 * probeInterval)}, "n2")
+		p.sockets.Store(&silentConn{}, "n3")
+		go p.Run(t.Context())
+
+		wait.Elapse(probeInterval / 2)
+		for round, want := range []bool{false, false, true, true, false} {
+			if n2, n3 := p.HasSilentConnection("n2"), p.HasSilentConnection("n3"); n2 != want || n3 {
+				t.Errorf("after %d rounds, n2 has one: %v, and n3: %v", round, n2, n3)
+			}
+			wait.Elapse(probeInterval)
+		}
+	})
 }
