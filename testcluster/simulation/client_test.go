@@ -10,6 +10,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -204,6 +205,7 @@ func (r *run) send(ctx context.Context, through http.RoundTripper, id int, recei
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://localhost"+path, strings.NewReader(body))
 	must(err)
 	req.Header = http.Header{"Authorization": {"Bearer " + secret(r.clientOf(id).key)}, "Content-Type": {contentType}}
+	req.Header.Set(jobHeader, strconv.Itoa(id))
 	res, err := through.RoundTrip(req)
 	if err != nil {
 		return err

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -131,7 +132,7 @@ func (e *engine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.Method == http.MethodPost {
 		e.run.note(logLine, "%s gets %s", e.name, r.URL.Path)
 	}
-	e.awaitFrontEnd(r.Context())
+	e.awaitFrontEndFor(r)
 	if kind == serialServer {
 		e.awaitBacklog(r.Context())
 	}
@@ -146,6 +147,18 @@ func (e *engine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	default:
 		w.WriteHeader(http.StatusNotFound)
 	}
+}
+
+// jobHeader names a client's job. Gates copy it to their own requests for that job.
+const jobHeader = "X-Job"
+
+// awaitFrontEndFor is awaitFrontEnd for a request that does not run the model.
+func (e *engine) awaitFrontEndFor(r *http.Request) {
+	if id, err := strconv.Atoi(r.Header.Get(jobHeader)); err == nil && r.Method == http.MethodPost {
+		e.run.change(func() { e.run.results[id].blockedChecks++ })
+		defer e.run.change(func() { e.run.results[id].blockedChecks-- })
+	}
+	e.awaitFrontEnd(r.Context())
 }
 
 // serveVLLM serves the paths that only vLLM has.

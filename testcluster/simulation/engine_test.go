@@ -74,6 +74,8 @@ type engine struct {
 	draining bool
 	// yielding is set while it is a spare that must leave its GPU to another group.
 	yielding bool
+	// gpuWanted is set if its drain began because another group had lost a server.
+	gpuWanted bool
 	// vacated is set while it is a spare that must not run.
 	vacated bool
 	version string
@@ -449,6 +451,17 @@ func (e *engine) remove(q *sequence) {
 	}
 	if q.id != noJob && q.left > 0 {
 		e.run.note(q.id, "leaves %s with %d tokens to go", e.name, q.left)
+		e.noteEvictedToolCall(q)
+	}
+}
+
+// noteEvictedToolCall allows for the buffered part of a tool call that could not have ended before
+// its spare had to give up the GPU. It needs mu.
+func (e *engine) noteEvictedToolCall(q *sequence) {
+	step := e.run.engine.step
+	buffered := min(time.Duration(q.toolCall-q.left)*step, q.computed)
+	if e.draining && e.gpuWanted && buffered > 0 && time.Duration(q.left)*step > drainTimeout {
+		e.run.change(func() { e.run.results[q.id].unavoidable += buffered })
 	}
 }
 

@@ -57,7 +57,7 @@ func (r *result) timeToFirstToken() time.Duration { return r.last().firstToken -
 // longestPause includes the time from a broken stream to its repetition.
 func (r *result) longestPause() time.Duration {
 	if first := r.calls[0]; len(r.calls) > 1 && first.text != "" {
-		return r.last().firstToken - first.lastToken
+		return max(r.last().firstToken-first.lastToken, r.last().longestPause)
 	}
 	return r.last().longestPause
 }

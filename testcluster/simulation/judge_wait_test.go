@@ -183,7 +183,7 @@ func (r *run) sampleWaits() {
 		case at.awaitsVerdict || oneServes && time.Now().Before(w.keptUntil):
 			// The time that gates have to notice the stall passes meanwhile.
 			w.stuck = min(w.stuck+sampleInterval, maxStuck-maxNeglect)
-		case at.stopped:
+		case at.stopped, w.blockedChecks > 0 && w.runs > 0:
 			w.stuck += sampleInterval
 			w.longestStuck = max(w.longestStuck, w.stuck)
 		default:

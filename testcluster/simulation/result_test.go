@@ -24,6 +24,8 @@ type result struct {
 	unavoidable time.Duration
 	// delivery is that of the latest call.
 	delivery delivery
+	// blockedChecks counts the gates' requests about its prompt that wait for a blocked front end.
+	blockedChecks int
 	// keptUntil is until when gates may keep it from the last server that works.
 	keptUntil time.Time
 	// neglected is the current wait beside a free seat, and stuck the part of it on a server that

@@ -235,7 +235,11 @@ func (p *spareServer) setJoined(joined bool) {
 func (p *spareServer) drain(ctx context.Context, hurry func() bool) error {
 	if p.node != nil {
 		e := p.engines[p.node.server]
-		e.change(func() { e.draining = true })
+		gpuWanted := hurry()
+		e.change(func() {
+			e.draining = true
+			e.gpuWanted = gpuWanted
+		})
 		err := retry.Poll(ctx, 100*ms, func() bool { // a switchover
 			primary, standbys := get(p.cluster, &p.primary), p.node.Standbys(group)
 			if primary.Node == p.name && len(standbys) > 0 && !p.runsLeased() {
@@ -531,12 +535,13 @@ func TestSimulation_Spares(t *testing.T) {
 // These situations are too rare for the sample to draw them.
 func TestRareSeeds_Spares(t *testing.T) {
 	for name, seed := range map[string]uint64{
-		"the only server blocks after its restart":      121189,
-		"starts fail while another group needs the GPU": 121372,
-		"two of three servers become slow":              121472,
-		"a blocked spare gives up its GPU":              280348,
-		"an urgent request follows a slow start":        320389,
-		"a request is large only at first":              320067,
+		"the only server blocks after its restart":       121189,
+		"starts fail while another group needs the GPU":  121372,
+		"two of three servers become slow":               121472,
+		"a blocked spare gives up its GPU":               280348,
+		"an urgent request follows a slow start":         320389,
+		"a request is large only at first":               320067,
+		"a stream resumes in the queue of a full server": 340047,
 	} {
 		t.Run(name, func(t *testing.T) { simulateSpares(t, seed) })
 	}
