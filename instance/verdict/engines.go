@@ -14,6 +14,10 @@ import (
 // stuckIntervals is after how many intervals an engine that has work and makes no step is stuck.
 const stuckIntervals = 10
 
+// lagIntervals is how many more it gets if the gauges may only lag. A growing load looks like that
+// beside a hung engine too.
+const lagIntervals = 3
+
 // engineState tracks one engine of a server that has several, whose sum would hide a hang. Times
 // are those of Judge.watched.
 type engineState struct {
@@ -64,7 +68,8 @@ func (j *Judge) checkEngines(askedAt time.Duration, engines *evidence.Engines) {
 		// An engine that hangs in its first step shows no requests, but the gate misses them.
 		owesStep := reading.Requests > 0 || canaryWaits || gateSawStall
 		hasWork := owesStep || j.gate.missing
-		certainlyHasWork := owesStep || (waitsLong && !j.gaugesMayLag())
+		mayYetShow := j.gaugesMayLag() && still < stuckTime+lagIntervals*j.limits.Interval
+		certainlyHasWork := owesStep || (waitsLong && !mayYetShow)
 		givenUp := engine.stuck && still >= j.limits.Prefill && !j.engineHangs(engine)
 		switch {
 		case moved || givenUp || (!hasWork && !engine.stuck):

@@ -50,10 +50,10 @@ type gateState struct {
 
 	// missing is set while the gate waits for more requests than the counters show.
 	missing bool
-	// recentlyWaiting has work.Waiting at the last readings, the latest first.
-	recentlyWaiting [lagReadings]int
 	// missingSince is when that began.
 	missingSince time.Duration
+	// recentlyWaiting has work.Waiting at the last readings, the latest first.
+	recentlyWaiting [lagReadings]int
 	// oldestMissedAt is when the counters last showed no request, although one had waited long.
 	oldestMissedAt time.Duration
 	// lost is set once missing has lasted without any output, until a request succeeds.

@@ -282,32 +282,28 @@ func TestJudge_EnginesAreJudgedApart(t *testing.T) {
 	}
 }
 
-func TestJudge_GaugesThatLagBehindAGrowingLoad(t *testing.T) {
-	const lag = 6 // in readings
-	g := newGated()
-	g.readErr = nil
-	g.canaryResult = nil
-	running := uint32(0)
-	works := func() {
-		steps := g.reading.Steps + 1
-		g.reading = preset.Progress{Steps: steps, Completed: steps, Running: running}
-		g.reading.Engines = &evidence.Engines{"0": {Steps: steps, Requests: running}, "1": {}}
-		g.work.Output++
-		g.work.Waiting = int(running) + lag
-		g.work.LongestWait += quick.Interval
+func TestJudge_GaugesGetAMomentToCatchUpWithAGrowingLoad(t *testing.T) {
+	readingsUntilStuck := func(growth uint32) (readings int) {
+		g := newGated()
+		g.readErr = nil
+		g.canaryResult = nil
+		running := uint32(1)
+		for ; g.Verdict().Suspicion.Engine == "" && readings < 100; readings++ {
+			g.pass(quick.Interval, func() {
+				running += growth
+				steps := g.reading.Steps + 1
+				g.reading = preset.Progress{Steps: steps, Completed: steps, Running: running}
+				g.reading.Engines = &evidence.Engines{"0": {Steps: steps, Requests: running}, "1": {}}
+				g.work.Output++
+				g.work.Waiting = int(running) + 1
+				g.work.LongestWait += quick.Interval
+			})
+		}
+		return readings
 	}
 
-	g.pass(2*stuckIntervals*quick.Interval, func() {
-		running++
-		works()
-	})
-	if engine := g.Verdict().Suspicion.Engine; engine != "" {
-		t.Errorf("the idle engine %s is stuck", engine)
-	}
-
-	g.pass(lagReadings*quick.Interval, works)
-	if engine := g.Verdict().Suspicion.Engine; engine != "1" {
-		t.Errorf("the last requests have not shown up, and engine %q is stuck", engine)
+	if steady, growing := readingsUntilStuck(0), readingsUntilStuck(1); growing != steady+3 {
+		t.Errorf("the engine is stuck after %d readings, and %d with a growing load", steady, growing)
 	}
 }
 
