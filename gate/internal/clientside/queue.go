@@ -46,7 +46,9 @@ func newQueue() queue {
 		pace:     map[string]balance.Rate{},
 		waiting: fairqueue.Queue[*ticket]{
 			Rank: func(t *ticket) int64 { return t.rank },
-			Load: func(client any) int { return byClient[client] },
+			// Requests that have waited for the same event, such as their key's name, come in any order.
+			Arrival: func(t *ticket) time.Time { return t.call.Began },
+			Load:    func(client any) int { return byClient[client] },
 		},
 	}
 }
@@ -82,7 +84,7 @@ func (q *queue) remove(ticket *ticket) bool {
 
 // ticket is a request in the queue.
 type ticket struct {
-	// call does not change while it waits, so the goroutine that grants places may read it.
+	// call changes only under queue.mu while it waits, so the goroutine that grants places may read it.
 	call *call
 	// home is the request's first choice, which may have its prompt cached.
 	home string
@@ -233,6 +235,7 @@ func (p *pool) newTicket(call *call) *ticket {
 // that ends the request, or nil if the request should choose a target again.
 func (p *pool) checkQueued(call *call) (stay bool, _ *protocol.Failure) {
 	call.gate.extendHoldIfStarting(call)
+	p.forgetRefusals(call)
 	servers := p.candidates(call, p.servers())
 	if slices.ContainsFunc(servers, func(s balance.Server) bool { return !p.isLost(s) }) {
 		return true, nil
@@ -254,6 +257,19 @@ func (p *pool) checkQueued(call *call) (stay bool, _ *protocol.Failure) {
 		return true, nil
 	}
 	return false, call.gate.holdTimeout(call, unavailable("no server's gate can be reached"))
+}
+
+// forgetRefusals lets a queued request use the servers again that gave it errors, once they have all
+// left the pool. They come back restarted.
+func (p *pool) forgetRefusals(call *call) {
+	inPool := func(node string) bool { return slices.Contains(p.members(), node) && p.report(node).Accepting }
+	if len(call.refusals.nodes) == 0 || slices.ContainsFunc(call.refusals.nodes, inPool) {
+		return
+	}
+	p.queue.mu.Lock()
+	defer p.queue.mu.Unlock()
+	call.refusals.nodes = nil
+	call.refusals.serverError = false
 }
 
 // queueKey identifies the request's client. Clients get equal shares of a full pool.

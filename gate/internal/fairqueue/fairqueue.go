@@ -6,6 +6,7 @@ package fairqueue
 import (
 	"math"
 	"slices"
+	"time"
 )
 
 // lookahead is how many of a client's items Pop considers for a preferred one, and how often in a
@@ -17,6 +18,8 @@ const lookahead = 8
 type Queue[T comparable] struct {
 	// Rank orders a client's items, the lowest first. If it is nil, all are equal.
 	Rank func(T) int64
+	// Arrival orders those of the same rank. If it is nil, they keep the order of Push.
+	Arrival func(T) time.Time
 	// Load returns how much a client is using now. If it is nil, all are equal.
 	Load func(client any) int
 
@@ -36,6 +39,12 @@ type line[T comparable] struct {
 }
 
 func (q *Queue[T]) before(a, b T) bool { return q.Rank != nil && q.Rank(a) < q.Rank(b) }
+
+// goesAhead reports whether a's place in its client's line is before that of b.
+func (q *Queue[T]) goesAhead(a, b T) bool {
+	cameEarlier := q.Arrival != nil && q.Arrival(a).Before(q.Arrival(b))
+	return q.before(a, b) || (cameEarlier && !q.before(b, a))
+}
 
 // Ends yields the first and the last item of each client, and all urgent items.
 func (q *Queue[T]) Ends(yield func(T) bool) {
@@ -71,7 +80,7 @@ func (q *Queue[T]) Push(client any, item T, limit int) (dropped T, full bool) {
 	}
 	longest := q.turns[i]
 	at := len(longest.items)
-	for at > 0 && q.before(item, longest.items[at-1]) {
+	for at > 0 && q.goesAhead(item, longest.items[at-1]) {
 		at--
 	}
 	longest.items = slices.Insert(longest.items, at, item)

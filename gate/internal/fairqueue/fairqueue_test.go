@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 func always(string) bool { return true }
@@ -120,5 +121,16 @@ func TestRank_OrdersOnlyAClientsOwnItems(t *testing.T) {
 	}
 	if got := strings.Join(order, " "); got != "a5x b0 a5y b1 a9" {
 		t.Errorf("got %s", got)
+	}
+}
+
+func TestPush_ByRankAndThenByArrival(t *testing.T) {
+	q := Queue[string]{
+		Rank:    func(item string) int64 { return int64(item[1]) },
+		Arrival: func(item string) time.Time { return time.Unix(int64(item[2]), 0) },
+	}
+	push(&q, "a13 a04 a11 a12", 100)
+	if got, want := popAll(&q, always, never), "a04 a11 a12 a13"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
