@@ -15,30 +15,36 @@ import (
 
 func TestRace_AStreamInTheQueueOfAServer(t *testing.T) {
 	var (
+		full    = &gate.InstanceStatus{Steps: 7, Running: 2, Queued: 1}
 		crashes = scriptedAttempt{crashes: true}
 		works   = scriptedAttempt{reads: time.Second}
-		full    = &gate.InstanceStatus{Steps: 7, Running: 1, Queued: 1}
 		queues  = scriptedAttempt{reads: 30 * time.Second, status: full}
-		reads   = scriptedAttempt{reads: 30 * time.Second, status: &gate.InstanceStatus{Steps: 7, Running: 2}}
+		stops   = scriptedAttempt{reads: 15 * time.Second, status: full, fallsSilent: true}
+		reads   = scriptedAttempt{reads: 30 * time.Second, status: &gate.InstanceStatus{Steps: 7, Running: 3}}
 	)
+	type script = []scriptedAttempt
 	for name, c := range map[string]struct {
-		script []scriptedAttempt
-		words  int
-		within time.Duration
+		script script
+		// chats is how many other requests each server has.
+		chats   []int
+		words   int
+		seconds time.Duration
 	}{
-		"a resumed stream moves to a free server": {[]scriptedAttempt{crashes, queues, works}, 2, 16 * time.Second},
-		"it gets only one second attempt":         {[]scriptedAttempt{crashes, queues, queues}, 2, 35 * time.Second},
-		"it stays where its prompt is being read": {[]scriptedAttempt{crashes, reads}, 2, 35 * time.Second},
-		"a new request stays":                     {[]scriptedAttempt{queues}, 1, 35 * time.Second},
+		"a resumed stream moves to a free seat":   {script{crashes, queues, works}, []int{2, 2, 1, 1}, 2, 16},
+		"no seat is free":                         {script{crashes, queues}, []int{2, 2, 2, 2}, 2, 35},
+		"it gets only one second attempt":         {script{crashes, queues, queues}, []int{2, 2, 1, 1}, 2, 35},
+		"a later silence is raced too":            {script{crashes, stops, queues, works}, []int{2, 2, 1, 1}, 3, 28},
+		"it stays where its prompt is being read": {script{crashes, reads}, []int{2, 2, 1, 1}, 2, 35},
+		"a new request stays":                     {script{queues}, []int{2, 2, 1, 1}, 1, 35},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				pool := &scriptedPool{script: c.script}
 				entry := pool.start(t)
-				pool.occupy(t)
+				pool.occupy(t, c.chats)
 
 				began := time.Now()
-				if words := streamWords(t, entry); words != c.words || time.Since(began) > c.within {
+				if words := streamWords(t, entry); words != c.words || time.Since(began) > c.seconds*time.Second {
 					t.Errorf("%d words after %v", words, time.Since(began))
 				}
 				if attempts := int(pool.attempts.Load()); attempts != len(c.script) {
@@ -49,12 +55,14 @@ func TestRace_AStreamInTheQueueOfAServer(t *testing.T) {
 	}
 }
 
-// occupy gives each server a chat that runs until the test ends.
-func (p *scriptedPool) occupy(t *testing.T) {
+// occupy gives each server a number of chats that run until the test ends.
+func (p *scriptedPool) occupy(t *testing.T, chats []int) {
 	t.Helper()
 	var restores []func()
-	for _, node := range p.nodes {
-		gatetest.Visit(t, node).Send(gatetest.RawRequest("POST", gatetest.ChatPath, "{}"))
+	for i, node := range p.nodes {
+		for range chats[i] {
+			gatetest.Visit(t, node).Send(gatetest.RawRequest("POST", gatetest.ChatPath, "{}"))
+		}
 		wait.Elapse(time.Second)
 
 		// The next chat must go to the next server.

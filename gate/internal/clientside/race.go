@@ -30,6 +30,8 @@ type secondAttempt struct {
 	waitingSince int64
 	// stream is the one that the client's call had when the race began, or nil.
 	stream *resumable
+	// fellSilent is set if first had had output when the race began.
+	fellSilent bool
 	// hadOutput is set if that stream had had output, from the first attempt or an earlier one.
 	hadOutput bool
 	// cause is what is wrong with the first attempt.
@@ -118,8 +120,12 @@ func (c *call) escape(attempt *exchange.Attempt, cause error, terms raceTerms) b
 		return false
 	}
 
+	// A blocked server may be buffering too, which is worth waiting for while the first one may work.
+	firstIsSilent := c.second != nil && errors.Is(c.second.cause, exchange.ErrUnresponsive)
+	leaves := !terms.unsure || (terms.blocked && firstIsSilent)
+
 	betweenServers := attempt == c.attempt && !stream.active
-	secondAfterOutput := attempt != c.attempt && c.attempt.Outputs() > 0 && !terms.unsure
+	secondAfterOutput := attempt != c.attempt && c.attempt.Outputs() > 0 && leaves
 	if !betweenServers && !secondAfterOutput {
 		return false
 	}
@@ -160,6 +166,7 @@ func (g *Gate) newSecondAttempt(first *exchange.Attempt, now time.Time, cause er
 		first:        first,
 		waitingSince: since,
 		stream:       stream,
+		fellSilent:   first.Outputs() > 0,
 		hadOutput:    first.Outputs() > 0 || (stream != nil && stream.splicer.Delivered()),
 		cause:        cause,
 		mayWait:      mayWait,
@@ -272,7 +279,7 @@ func (s *secondAttempt) run(gate *Gate) {
 // the second attempt has run.
 func (s *secondAttempt) chargeStall(ran time.Duration) {
 	budget := &s.call.parent.budget
-	if s.first.Outputs() > 0 {
+	if s.fellSilent {
 		budget.SpendSilence()
 		return
 	}
@@ -347,7 +354,7 @@ func (s *secondAttempt) finishRace() {
 	if stream != nil {
 		stream.active = false // the first server's output must not reach the client anymore
 	}
-	if errors.Is(s.cause, exchange.ErrStalled) && s.first.Outputs() > 0 {
+	if errors.Is(s.cause, exchange.ErrStalled) && s.fellSilent {
 		parent.budget.RefundSilence()
 	}
 	s.first.Cancel(movedError{s.cause})

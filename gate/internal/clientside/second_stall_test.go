@@ -26,6 +26,8 @@ type scriptedAttempt struct {
 	status *gate.InstanceStatus
 	// It then finishes the stream, unless one of these is set.
 	crashes, hangs bool
+	// fallsSilent is hangs without a suspicion, and with losesHost its gate sends no more reports.
+	fallsSilent, losesHost bool
 }
 
 // scriptedPool is four servers, which treat the attempts of one stream as a script says.
@@ -49,18 +51,27 @@ func (p *scriptedPool) start(t *testing.T) *gatetest.Node {
 	for _, name := range names {
 		var status atomic.Pointer[gate.InstanceStatus]
 		status.Store(&gate.InstanceStatus{Steps: 7})
+		var lost atomic.Bool
 		reports := func(c *gate.Config) {
+			c.Instances[0].Available = func() bool { // the gate calls it for each report
+				if lost.Load() {
+					<-t.Context().Done()
+				}
+				return true
+			}
 			c.Instances[0].Status = func() gate.InstanceStatus { return *status.Load() }
 		}
-		p.nodes = append(p.nodes, w.Add(name, p.server(&status), gatetest.InferenceGroup, pooled, reports))
+		p.nodes = append(p.nodes, w.Add(name, p.server(&status, &lost), gatetest.InferenceGroup, pooled, reports))
 	}
-	entry := w.Add("entry", nil, gatetest.InferenceGroup, pooled)
+	entry := w.Add("entry", nil, gatetest.InferenceGroup, pooled, func(c *gate.Config) {
+		gatetest.SetProbeTimeout(c, time.Second)
+	})
 	w.Serve(p.nodes[0], 7)
 	gatetest.Until(t, gatetest.Equals("servers", func() int64 { return int64(len(entry.Pool())) }, 4))
 	return entry
 }
 
-func (p *scriptedPool) server(status *atomic.Pointer[gate.InstanceStatus]) http.HandlerFunc {
+func (p *scriptedPool) server(status *atomic.Pointer[gate.InstanceStatus], lost *atomic.Bool) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
 		if r.URL.Path == gatetest.ChatPath { // see occupy
@@ -89,6 +100,9 @@ func (p *scriptedPool) server(status *atomic.Pointer[gate.InstanceStatus]) http.
 		switch {
 		case attempt.crashes:
 			panic(http.ErrAbortHandler)
+		case attempt.fallsSilent, attempt.losesHost:
+			lost.Store(attempt.losesHost)
+			<-r.Context().Done()
 		case attempt.hangs:
 			status.Store(&gate.InstanceStatus{Steps: 7, Suspicion: evidence.Suspicion{Stuck: 5 * time.Second}})
 			<-r.Context().Done()
@@ -153,17 +167,19 @@ func TestStall_AStreamLeavesASecondServer(t *testing.T) {
 
 func TestStall_ASecondAttemptAtAServerWithoutCounters(t *testing.T) {
 	for name, c := range map[string]struct {
+		first        scriptedAttempt
 		unresponsive time.Duration
 		attempts     int64
 	}{
-		"it leaves a blocked front end":   {5 * time.Second, 3},
-		"it may be buffering a tool call": {0, 2},
+		"it leaves a blocked front end":   {scriptedAttempt{losesHost: true}, 5 * time.Second, 3},
+		"both may be working":             {scriptedAttempt{fallsSilent: true}, 5 * time.Second, 2},
+		"it may be buffering a tool call": {scriptedAttempt{losesHost: true}, 0, 2},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				suspicion := evidence.Suspicion{Stuck: 20 * time.Second, Unresponsive: c.unresponsive}
 				pool := &scriptedPool{script: []scriptedAttempt{
-					{hangs: true},
+					c.first,
 					{reads: 20 * time.Second, status: &gate.InstanceStatus{Suspicion: suspicion}},
 					{},
 				}}

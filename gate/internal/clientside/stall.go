@@ -3,7 +3,9 @@
 package clientside
 
 import (
+	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/attempts"
@@ -41,7 +43,8 @@ func (g *Gate) raceStalled(
 	g.race(running, now, attempts.Stalled, raceTerms{
 		minWait:     minWait,
 		mayWait:     true,
-		unsure:      report.Unsure && !report.Blocked,
+		unsure:      report.Unsure,
+		blocked:     report.Blocked,
 		canContinue: pool.canContinue(report, others),
 		allows: func(call *call, attempt *exchange.Attempt) bool {
 			// Other requests may have the same ID, such as the gate's own for this stream.
@@ -98,33 +101,35 @@ func (g *Gate) raceSilentStreams(pool *pool, node string, running []*exchange.At
 	})
 }
 
-// raceQueuedStreams starts second attempts for the resumed streams that wait at a server with a
-// queue, if another server has none. The pool is often full when a server fails, and has room again
-// once that has restarted or a spare has come.
-func (g *Gate) raceQueuedStreams(pool *pool, running []*exchange.Attempt, now time.Time) {
-	var queued []*exchange.Attempt
-	for _, attempt := range running {
+// raceQueuedStream starts a second attempt for a resumed stream that waits at a server with a queue,
+// if another server has a free seat. The pool is often full when a server fails, and has room again
+// once that has restarted or a spare has come. It races one stream, because that may take the last seat.
+func (g *Gate) raceQueuedStream(pool *pool, running []*exchange.Attempt, now time.Time, full balance.Report) {
+	i := slices.IndexFunc(running, func(attempt *exchange.Attempt) bool {
 		call := callOf(attempt.Request)
-		if call == nil || attempt.Outputs() > 0 || !attempt.Waited(now, maxQueuedPause) {
-			continue
-		}
-		if call.allowance().MayRaceStall(now) && call.isContinuedBy(attempt) {
-			queued = append(queued, attempt)
-		}
-	}
-	if len(queued) == 0 {
+		waits := attempt.Outputs() == 0 && attempt.Waited(now, maxQueuedPause)
+		return call != nil && waits && call.mayRaceContinuation(attempt, now)
+	})
+	if i < 0 {
 		return
 	}
 
+	// A server that has not been full is assumed to be as large as this one.
+	hasSeat := func(s balance.Server) bool { return s.Running < cmp.Or(s.Capacity, max(s.MostSeated, full.MostSeated)) }
 	others := only(pool.servers(), func(s balance.Server) bool { return s.Queued == 0 && pool.isWorking(s) })
-	g.race(queued, now, attempts.Stalled, raceTerms{minWait: maxQueuedPause, hasRoom: pool.hasRoom(others)})
+	if pool.hasRoom(others) && slices.ContainsFunc(others, hasSeat) {
+		g.race(running[i:i+1], now, attempts.Stalled, raceTerms{minWait: maxQueuedPause, hasRoom: true})
+	}
 }
 
-// isContinuedBy reports whether attempt is the current one of a stream whose client has had output.
-func (c *call) isContinuedBy(attempt *exchange.Attempt) bool {
+// mayRaceContinuation reports whether attempt continues a stream whose client has had output, and may
+// have a second attempt now.
+func (c *call) mayRaceContinuation(attempt *exchange.Attempt, now time.Time) bool {
 	stream, unlock := c.lockWithStream()
 	defer unlock()
-	return attempt == c.attempt && stream != nil && stream.active && stream.splicer.Delivered()
+	continues := attempt == c.attempt && stream != nil && stream.active && stream.splicer.Delivered()
+	canRace := c.second == nil && !c.lastTry && !now.Before(c.nextRace)
+	return continues && canRace && c.allowance().MayRaceStall(now)
 }
 
 // awaitSecondServer keeps a request from the last working server, if its own has failed while the

@@ -214,7 +214,7 @@ func (g *Gate) checkMember(pool *pool, server attempts.Server, running []*exchan
 	if !silent && !report.Stalled {
 		g.raceSilentStreams(pool, node, running, now)
 		if report.Queued > 0 {
-			g.raceQueuedStreams(pool, running, now)
+			g.raceQueuedStream(pool, running, now, report)
 		}
 	}
 	if !silent && !report.Stalled && !report.Draining {
@@ -255,6 +255,8 @@ type raceTerms struct {
 	mayWait bool
 	// unsure is set if the server may only be buffering a tool call.
 	unsure bool
+	// blocked is balance.Report.Blocked.
+	blocked bool
 	// hasRoom is set if a place is free now.
 	hasRoom bool
 	// canContinue is the result of pool.canContinue. It is needed only with mayWait.

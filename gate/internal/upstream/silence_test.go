@@ -19,12 +19,15 @@ type silentConn struct {
 	net.Conn
 	from, to time.Time
 	closed   atomic.Bool
+	// unacknowledged is for how long its data has been.
+	unacknowledged time.Duration
 }
 
 func (c *silentConn) Silence() (silence sockets.Silence, open bool) {
 	if time.Now().Before(c.to) {
 		silence.MissedProbes = int(time.Since(c.from) / probeInterval)
 	}
+	silence.Unacknowledged = c.unacknowledged
 	return silence, !c.closed.Load()
 }
 
@@ -75,7 +78,8 @@ func TestHasSilentConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := NewPeers("n1", nil)
 		p.sockets.Store(&silentConn{from: time.Now(), to: time.Now().Add(4 * probeInterval)}, "n2")
-		p.sockets.Store(&silentConn{}, "n3")
+		p.sockets.Store(&silentConn{unacknowledged: probeInterval}, "n3")
+		p.sockets.Store(&silentConn{unacknowledged: 3 * probeInterval}, "n4")
 		go p.Run(t.Context())
 
 		wait.Elapse(probeInterval / 2)
@@ -84,6 +88,9 @@ func TestHasSilentConnection(t *testing.T) {
 				t.Errorf("after %d rounds, n2 has one: %v, and n3: %v", round, n2, n3)
 			}
 			wait.Elapse(probeInterval)
+		}
+		if !p.HasSilentConnection("n4") {
+			t.Error("a connection with unacknowledged data is not silent")
 		}
 	})
 }
