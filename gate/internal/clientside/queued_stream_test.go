@@ -28,7 +28,7 @@ func TestRace_AStreamInTheQueueOfAServer(t *testing.T) {
 		// chats is how many other requests each server has.
 		chats   []int
 		words   int
-		seconds time.Duration
+		seconds float64
 	}{
 		"a resumed stream moves to a free seat":   {script{crashes, queues, works}, []int{2, 2, 1, 1}, 2, 16},
 		"no seat is free":                         {script{crashes, queues}, []int{2, 2, 2, 2}, 2, 35},
@@ -44,7 +44,7 @@ func TestRace_AStreamInTheQueueOfAServer(t *testing.T) {
 				pool.occupy(t, c.chats)
 
 				began := time.Now()
-				if words := streamWords(t, entry); words != c.words || time.Since(began) > c.seconds*time.Second {
+				if words := streamWords(t, entry); words != c.words || time.Since(began).Seconds() > c.seconds {
 					t.Errorf("%d words after %v", words, time.Since(began))
 				}
 				if attempts := int(pool.attempts.Load()); attempts != len(c.script) {
