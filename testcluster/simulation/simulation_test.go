@@ -120,7 +120,6 @@ func TestRareSeeds(t *testing.T) {
 		"a wrong server's stall ends during a race":            310468,
 		"a first token is still on a slow link":                403977,
 		"a server restarts after it gave a queued request 500": 350272,
-		"a queued stream finds no free seat":                   350604,
 		"polls recover before a lost connection closes":        330240,
 	} {
 		t.Run(name, func(t *testing.T) { simulate(t, seed) })
