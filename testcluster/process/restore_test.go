@@ -36,7 +36,12 @@ type disaster struct {
 
 func TestRestoreFrom_Directory(t *testing.T) {
 	t.Parallel()
+	// Running nodes create a missing directory again. They cannot do so through a dangling link.
+	volume := t.TempDir()
 	dir := filepath.Join(t.TempDir(), "backups")
+	if err := os.Symlink(volume, dir); err != nil {
+		t.Fatal(err)
+	}
 	rename := func(from, to string) func() {
 		return func() {
 			if err := os.Rename(from, to); err != nil {
@@ -44,7 +49,7 @@ func TestRestoreFrom_Directory(t *testing.T) {
 			}
 		}
 	}
-	testRestoreFrom(t, dir, nil, rename(dir, dir+".unmounted"), rename(dir+".unmounted", dir))
+	testRestoreFrom(t, dir, nil, rename(volume, volume+".unmounted"), rename(volume+".unmounted", volume))
 }
 
 func TestRestoreFrom_MinIO(t *testing.T) {
