@@ -227,7 +227,7 @@ type groupsSeen struct{ n *Node }
 // Primary implements gate.Cluster.
 func (s groupsSeen) Primary(group string) gate.Primary {
 	p := s.n.sighted(group, s.recorded(group))
-	s.n.addSpareOutlook(group, &p)
+	s.n.addOutlook(group, &p)
 	return p
 }
 

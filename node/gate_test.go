@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/internal/health/usable"
 	"github.com/hastate/hastate/internal/process/proc"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -108,6 +109,51 @@ func TestGate_StandbysThatAnswer(t *testing.T) {
 	})
 	if !slices.Equal(got, []string{"n1"}) {
 		t.Errorf("reads go to %v", got)
+	}
+	cancel()
+	if err := <-done; err != nil {
+		t.Error(err)
+	}
+}
+
+func TestGate_WaitsForASlowFirstRequest(t *testing.T) {
+	t.Parallel()
+	n := opens(t, single(t.TempDir()))
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	done := make(chan error, 1)
+	go func() { done <- n.Run(ctx) }()
+
+	for group, c := range map[string]struct {
+		node, reason string
+		want         bool
+	}{
+		"warms-up":  {"n1", usable.FirstRequest, true},
+		"loads":     {"n1", "status 503", false},
+		"lost-host": {"n2", usable.FirstRequest, false},
+	} {
+		report := &pb.ReportInstance{Instance: &pb.Instance{
+			Group:   group,
+			NodeId:  c.node,
+			Address: "127.0.0.1:1",
+			State:   pb.InstanceState_INSTANCE_STATE_LOADING,
+			Reason:  c.reason,
+		}}
+		command := &pb.Command{Op: &pb.Command_ReportInstance{ReportInstance: report}}
+		var waits bool
+		wait.Until(t, time.Minute, func() error {
+			if _, err := n.proposer.Propose(ctx, command); err != nil {
+				return err
+			}
+			waits = (groupsSeen{n}).Primary(group).Starting
+			if len(n.machine.Instances(group)) == 0 {
+				return errors.New("n1 has removed the record, because it has no server in the group")
+			}
+			return nil
+		})
+		if waits != c.want {
+			t.Errorf("%s: requests wait: %v", group, waits)
+		}
 	}
 	cancel()
 	if err := <-done; err != nil {

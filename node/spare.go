@@ -15,6 +15,7 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/tasks"
+	"github.com/hastate/hastate/internal/health/usable"
 	"github.com/hastate/hastate/internal/primary/spare"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
@@ -217,11 +218,14 @@ func (n *Node) serverLoad(group string) *pb.ServerLoad {
 	return n.groupLoad(group).GetServer()
 }
 
-// addSpareOutlook adds to p whether a group has a spare, and whether one has failed, or knows that
-// the group is about to get a server, or another primary than itself.
-func (n *Node) addSpareOutlook(group string, p *gate.Primary) {
+// addOutlook adds to p whether a group has a spare, whether one has failed, and whether the group is
+// about to get a server, or another primary than a spare.
+func (n *Node) addOutlook(group string, p *gate.Primary) {
 	expectsServer := false
 	for _, in := range n.machine.Instances(group) {
+		if p.Node == "" && usable.WarmsUp(in) && n.answers(in.GetNodeId()) {
+			expectsServer = true
+		}
 		state := spare.StateOf(in)
 		if state == "" {
 			continue

@@ -9,6 +9,7 @@ import (
 
 	"github.com/hastate/hastate/instance/evidence"
 	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/internal/health/usable"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -103,8 +104,7 @@ func (j *Judge) Verdict() Verdict {
 
 	case j.warmingUp(): // this hides a failure that a slow first request has caused
 		verdict.State = pb.InstanceState_INSTANCE_STATE_LOADING
-		verdict.Reason = fmt.Sprintf("its first request has not finished, and gets %v to compile kernels",
-			warmUpTimeout)
+		verdict.Reason = fmt.Sprintf("%s, and gets %v to compile kernels", usable.FirstRequest, warmUpTimeout)
 
 	case j.failure.cause != CauseNone:
 		verdict.State = pb.InstanceState_INSTANCE_STATE_FAILED

@@ -36,7 +36,8 @@ type Primary struct {
 	// Holder is the node that Epoch was granted to, whether it serves or not. It may be empty.
 	Holder string
 	// Starting is set while there is no primary, but a spare or a server that it covers is being
-	// started, and while the primary is a spare that is handing over.
+	// started, or a new server is slow with its first request. It is also set while the primary is a
+	// spare that is handing over.
 	Starting bool `json:",omitempty"`
 	// HasSpare is set if the group has a spare, which starts once the group has no server.
 	HasSpare bool `json:",omitempty"`

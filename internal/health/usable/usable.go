@@ -24,6 +24,17 @@ func Serves(state pb.InstanceState, reason string) bool {
 	return state == pb.InstanceState_INSTANCE_STATE_READY && !avoided
 }
 
+// FirstRequest is in the reason of a server that is LOADING only because its first request is slow.
+// Other nodes read it too.
+const FirstRequest = "its first request has not finished"
+
+// WarmsUp reports whether a server is out of service only until its first request ends. A client that
+// called it directly would wait for that.
+func WarmsUp(record *pb.Instance) bool {
+	loading := record.GetState() == pb.InstanceState_INSTANCE_STATE_LOADING
+	return loading && strings.Contains(record.GetReason(), FirstRequest)
+}
+
 // Uncured ends the reason of a server that is still wrong after a restart.
 const Uncured = ", also after a restart"
 
