@@ -286,9 +286,10 @@ func (j *Judge) suspicion() evidence.Suspicion {
 		suspicion.Stuck = max(suspicion.Stuck, j.limits.Idle)
 	}
 
-	// A canary's timeout says nothing if it may have waited behind a request that is being served.
+	// A canary's timeout says nothing if it may have waited behind a request that is being served. A
+	// request that came after the timeout does not explain it.
 	work := j.gate.work
-	mayHaveQueued := !j.canary.gotError && work.Busy && work.CPU != evidence.CPUIdle
+	mayHaveQueued := !j.canary.gotError && j.canary.hiddenWork && work.Busy && work.CPU != evidence.CPUIdle
 	if j.canary.failures > 0 && !mayHaveQueued {
 		suspicion.Stuck = max(suspicion.Stuck, j.watched-j.canary.failingSince)
 	}

@@ -369,5 +369,31 @@ func TestJudge_LostOutputIsASuspicion(t *testing.T) {
 	}
 }
 
+func TestJudge_LaterRequestDoesNotExcuseACanary(t *testing.T) {
+	for name, cameFirst := range map[string]bool{"before the canary": true, "after its timeout": false} {
+		t.Run(name, func(t *testing.T) {
+			g := newGated()
+			g.readErr = nil
+			g.work.CPU = evidence.CPUUnknown
+			g.CanarySent(g.at)
+			g.CanaryEnded(g.at, nil)
+
+			g.canaryResult = context.DeadlineExceeded
+			g.pass(quick.Interval, nil)
+			if cameFirst {
+				g.work.Unanswered = time.Hour
+			}
+			g.CanarySent(g.at)
+			g.pass(quick.Idle+2*quick.Interval, nil)
+			g.pass(quick.Interval, g.waits)
+
+			got := g.Verdict()
+			if excused := got.Suspicion.Stuck == 0; excused != cameFirst || got.Evidence.Canaries != 1 {
+				t.Errorf("stuck for %v after %d failed canaries", got.Suspicion.Stuck, got.Evidence.Canaries)
+			}
+		})
+	}
+}
+
 // This compiles only while Judge is comparable, as it has been since release 0.1.0.
 var _ map[Judge]bool

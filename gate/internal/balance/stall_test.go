@@ -111,3 +111,23 @@ func TestStall_AnExpiredSuspicionTeachesNoPatience(t *testing.T) {
 		t.Error("the next request stays on the hung engine")
 	}
 }
+
+// A failed canary is a suspicion only while no request could explain it.
+func TestStall_OutlastsASuspicionThatComesAndGoes(t *testing.T) {
+	var s Stall
+	now := time.Now()
+	s.Observe(now, Work{Parts: 1, Unsure: true})
+	for i, work := range []Work{
+		{Parts: 1, Unsure: true, Waited: time.Minute},
+		{Parts: 1, Unsure: true, Stuck: time.Minute},
+		{Parts: 1, Unsure: true},
+	} {
+		now = now.Add(time.Minute)
+		if !s.Observe(now, work) {
+			t.Errorf("observation %d: it counts as working, although it has had no output", i)
+		}
+	}
+	if s.Observe(now, Work{Parts: 2, Unsure: true}) {
+		t.Error("the stall outlasts new output")
+	}
+}
