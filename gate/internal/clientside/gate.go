@@ -177,11 +177,9 @@ func (g *Gate) fetchReport(ctx context.Context, node, group string) (balance.Rep
 		g.cfg.Peers.NotePoll(err)
 	}
 
-	// If a request that was sent times out, this host may have a new address, which breaks all of
-	// its connections. Close the idle ones, so that no request uses them.
 	failure, ok := errors.AsType[*protocol.Failure](err)
 	if ok && failure.Started && errors.Is(err, context.DeadlineExceeded) {
-		g.cfg.Peers.HTTP1.CloseIdleConnections()
+		g.cfg.Peers.NoteTimeout(node)
 	}
 
 	var report balance.Report

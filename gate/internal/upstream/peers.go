@@ -35,6 +35,8 @@ type Peers struct {
 	sockets sync.Map
 	// silentNodes had a silent connection in the last round of Run. It may be nil.
 	silentNodes atomic.Pointer[map[string]bool]
+	// timedOut has the time.Time of the latest NoteTimeout for each node, until that is too old.
+	timedOut sync.Map
 	// pollPassed and pollFailed are set if any poll has done so since the last round of Run.
 	pollPassed, pollFailed atomic.Bool
 }

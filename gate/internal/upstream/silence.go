@@ -29,6 +29,14 @@ func (p *Peers) NotePoll(err error) {
 	}
 }
 
+// NoteTimeout records that a node's gate has not responded to a poll that was sent. This host may have
+// a new address, which breaks all of its connections. So the idle ones are closed, and those to the
+// node count as silent until keep-alives can tell.
+func (p *Peers) NoteTimeout(node string) {
+	p.HTTP1.CloseIdleConnections()
+	p.timedOut.Store(node, time.Now())
+}
+
 // Run closes the HTTP/1.1 connections to lost hosts until ctx ends. TCP_USER_TIMEOUT would also
 // close those whose receiver is alive and has had no room for a while.
 //
@@ -59,10 +67,11 @@ func (p *Peers) Run(ctx context.Context) {
 // change of address that lasts for a while, although polls pass on new connections.
 func (p *Peers) HasSilentConnection(node string) bool {
 	nodes := p.silentNodes.Load()
-	return nodes != nil && (*nodes)[node]
+	_, timedOut := p.timedOut.Load(node)
+	return timedOut || (nodes != nil && (*nodes)[node])
 }
 
-// findSilent updates silentNodes.
+// findSilent updates silentNodes, and expires the entries of timedOut.
 func (p *Peers) findSilent() {
 	nodes := map[string]bool{}
 	for conn, node := range p.sockets.Range {
@@ -73,6 +82,12 @@ func (p *Peers) findSilent() {
 		}
 	}
 	p.silentNodes.Store(&nodes)
+
+	for node, at := range p.timedOut.Range {
+		if time.Since(at.(time.Time)) >= pingAfter {
+			p.timedOut.CompareAndDelete(node, at)
+		}
+	}
 }
 
 // CloseSilent closes the connections whose other end has acknowledged nothing for limit.

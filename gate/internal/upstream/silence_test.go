@@ -94,3 +94,20 @@ func TestHasSilentConnection(t *testing.T) {
 		}
 	})
 }
+
+func TestNoteTimeout_LastsUntilKeepAlivesBegin(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := NewPeers("n1", nil)
+		go p.Run(t.Context())
+		p.NoteTimeout("n2")
+
+		wait.Elapse(pingAfter - probeInterval/2)
+		if n2, n3 := p.HasSilentConnection("n2"), p.HasSilentConnection("n3"); !n2 || n3 {
+			t.Errorf("n2 has a silent connection: %v, and n3: %v", n2, n3)
+		}
+		wait.Elapse(probeInterval)
+		if p.HasSilentConnection("n2") {
+			t.Error("n2 stays silent, although no connection misses a probe")
+		}
+	})
+}
