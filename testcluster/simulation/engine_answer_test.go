@@ -57,16 +57,16 @@ func (e *engine) generate(w http.ResponseWriter, r *http.Request, request *engin
 	e.change(func() { wrong = e.defect.kind })
 	switch {
 	case wrong == serverErrors:
-		e.run.spoil(q.id)
+		e.run.spoil(q.id, e.name)
 		w.WriteHeader(http.StatusInternalServerError)
 		fmt.Fprint(w, `{"error":{"message":"CUDA error","type":"InternalServerError","code":500}}`)
 		return
 	case res.path == embeddingsPath: // the other defects concern text
 	case wrong == emptyAnswers:
-		e.run.spoil(q.id)
+		e.run.spoil(q.id, e.name)
 		res.end = res.first
 	case wrong == repeatedToken:
-		e.run.spoil(q.id)
+		e.run.spoil(q.id, e.name)
 		res.garbled = true
 	}
 

@@ -45,6 +45,9 @@ type engine struct {
 	requests []*sequence
 	waiting  []*sequence
 	running  []*sequence
+	// unflushed have ended at endedAt. The HTTP server has yet to write the ends of their responses then.
+	unflushed []*sequence
+	endedAt   time.Time
 	// queuedFor is for how long it has been full and had a queue.
 	queuedFor time.Duration
 	// lastRank got the latest request.
@@ -113,6 +116,8 @@ type sequence struct {
 	// ended is closed when the request has left the server.
 	ended   chan struct{}
 	arrived time.Time
+	// seatedAt is when it got a seat, or zero.
+	seatedAt time.Time
 	// busySince is that of its rank when it arrived.
 	busySince time.Time
 	// outputAt is when the server last sent a part of its answer, or zero.
@@ -174,6 +179,11 @@ func (e *engine) stop() bool {
 	}
 	_ = e.http.Close()
 	e.http = nil
+	if time.Now().Equal(e.endedAt) {
+		for _, q := range e.unflushed {
+			e.noteDisturbance(q)
+		}
+	}
 	for _, q := range e.requests {
 		e.noteDisturbance(q)
 		if q.id != noJob {
@@ -274,7 +284,9 @@ func (e *engine) schedule() (takes time.Duration, busy bool) {
 func (e *engine) admit(q *sequence) {
 	e.running = append(e.running, q)
 	e.counters[q.rank].admitted++
+	q.seatedAt = time.Now()
 	if q.id != noJob {
+		e.noteLongQueue(q)
 		e.run.started(q.id, e.name)
 	}
 	if !e.cached[q.conversation] {
@@ -292,14 +304,6 @@ func (e *engine) admit(q *sequence) {
 				e.startAfter(e.run.engine.restart)
 			}
 		})
-	}
-}
-
-// noteDisturbance records it if the server does not work while it has a request. It needs mu.
-func (e *engine) noteDisturbance(q *sequence) {
-	if q.id != noJob && !q.disturbed && !e.works() {
-		q.disturbed = true
-		e.run.change(func() { e.run.results[q.id].disturbed++ })
 	}
 }
 
@@ -448,20 +452,12 @@ func (e *engine) remove(q *sequence) {
 	close(q.ended)
 	if q.id != noJob && q.left == 0 {
 		e.run.change(func() { e.run.results[q.id].delivery.finished = true })
+		e.noteUnflushed(q)
 	}
 	if q.id != noJob && q.left > 0 {
 		e.run.note(q.id, "leaves %s with %d tokens to go", e.name, q.left)
 		e.noteEvictedToolCall(q)
-	}
-}
-
-// noteEvictedToolCall allows for the buffered part of a tool call that could not have ended before
-// its spare had to give up the GPU. It needs mu.
-func (e *engine) noteEvictedToolCall(q *sequence) {
-	step := e.run.engine.step
-	buffered := min(time.Duration(q.toolCall-q.left)*step, q.computed)
-	if e.draining && e.gpuWanted && buffered > 0 && time.Duration(q.left)*step > drainTimeout {
-		e.run.change(func() { e.run.results[q.id].unavoidable += buffered })
+		e.noteLostQueueRace(q)
 	}
 }
 

@@ -132,9 +132,12 @@ func (r *run) arrived(at *engine, id int) {
 }
 
 // spoil records that a wrong server gives a job an error or a wrong answer.
-func (r *run) spoil(id int) {
+func (r *run) spoil(id int, server string) {
 	if id != noJob {
-		r.change(func() { r.results[id].delivery.spoiled = true })
+		r.change(func() {
+			r.results[id].delivery.spoiled = true
+			r.spoilers[server] = true
+		})
 	}
 }
 
@@ -203,6 +206,7 @@ func judgeHealth(r *run) []violation {
 	if r.faults[0].kind == serverErrors {
 		maxRestarts = child.DefaultCrashes + int(r.story[len(r.story)-1].at/child.DefaultWindow)
 	}
+	spoilsOnlyText := r.faults[0].kind == emptyAnswers || r.faults[0].kind == repeatedToken
 	for _, name := range wrong {
 		if got := r.misrouted[name]; got > 0 && 100*got >= maxWrongPercent*later {
 			report("a wrong server kept its requests", -1, "%s got %d of %d after its first minute", name, got, later)
@@ -211,6 +215,7 @@ func judgeHealth(r *run) []violation {
 		case r.incurable && kills > maxRestarts:
 			report("a wrong server was restarted again and again", -1, "%s, %d times", name, kills)
 		case len(r.revealed[name]) == 0 && r.faults[0].kind != serverErrors: // ordinary canaries show only errors
+		case spoilsOnlyText && !r.spoilers[name]: // it has had only embeddings
 		case r.needsRestart() && kills == 0:
 			report("a wrong server was not restarted", -1, "a restart would cure %s", name)
 		}

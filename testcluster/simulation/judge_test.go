@@ -101,7 +101,7 @@ func (r *run) lostWithItsVersion(id int, c call) bool {
 // justifiedRuns is how often a job may run: once for each call, and once more for each disturbance.
 func (r *run) justifiedRuns(id int, mayLookHung bool) int {
 	got := r.results[id]
-	runs := len(got.calls) + got.disturbed + len(r.sites[r.clientOf(id).site].outages)
+	runs := len(got.calls) + got.disturbed + got.queueRaces + len(r.sites[r.clientOf(id).site].outages)
 	for _, f := range r.faults {
 		// A host that returns gets the attempts that were on their way to it.
 		if back := f.at + f.length; f.kind == hangHost && got.calls[0].began < back && back < got.lastEnded {

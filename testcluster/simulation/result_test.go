@@ -18,6 +18,10 @@ type result struct {
 	lastEnded time.Duration
 	// disturbed counts its visits to servers that failed, stalled or drained meanwhile.
 	disturbed int
+	// leftLongQueue is when its continuation got a seat after a long wait in a server's queue.
+	leftLongQueue time.Time
+	// queueRaces counts the times that another server started it at about the same moment.
+	queueRaces int
 	// crashed counts the servers that it has brought down.
 	crashed int
 	// unavoidable is how long it has waited for a reason that no gate can remove.

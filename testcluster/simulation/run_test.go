@@ -78,6 +78,8 @@ type run struct {
 	misrouted map[string]int
 	// revealed has when each server got requests while it was wrong.
 	revealed map[string][]time.Duration
+	// spoilers are the servers that have given a job an error or a wrong answer.
+	spoilers map[string]bool
 	// observed has the violations that were evident at once.
 	observed []violation
 }
@@ -121,6 +123,7 @@ func execute(sc *scenario, variant uint64, open func(*run) access) *run {
 		results:   make([]result, len(sc.jobs)),
 		kills:     map[string]int{},
 		misrouted: map[string]int{},
+		spoilers:  map[string]bool{},
 		revealed:  map[string][]time.Duration{},
 	}
 	d := dice{rand.New(rand.NewPCG(variant, 0))}

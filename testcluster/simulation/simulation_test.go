@@ -121,6 +121,9 @@ func TestRareSeeds(t *testing.T) {
 		"a first token is still on a slow link":                403977,
 		"a server restarts after it gave a queued request 500": 350272,
 		"polls recover before a lost connection closes":        330240,
+		"polls recover before keep-alives begin":               351904,
+		"a request follows a failed canary":                    370542,
+		"a wrong server gets only one request":                 351707,
 	} {
 		t.Run(name, func(t *testing.T) { simulate(t, seed) })
 	}

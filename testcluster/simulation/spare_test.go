@@ -369,8 +369,9 @@ func (c *cluster) queued() bool {
 
 // expectsServer is what a node makes of the spares' records.
 func (c *cluster) expectsServer() bool {
-	return !get(c, &c.noQuorum) && slices.ContainsFunc(c.spareServers, func(p *spareServer) bool {
-		return p.group == group && spare.Expects(spare.StateOf(get(c, &p.record)))
+	return !get(c, &c.noQuorum) && slices.ContainsFunc(c.records(), func(record *pb.Instance) bool {
+		warmsUp := usable.WarmsUp(record) && c.answers(record.GetNodeId())
+		return record.GetGroup() == group && (warmsUp || spare.Expects(spare.StateOf(record)))
 	})
 }
 
@@ -542,6 +543,8 @@ func TestRareSeeds_Spares(t *testing.T) {
 		"an urgent request follows a slow start":         320389,
 		"a request is large only at first":               320067,
 		"a stream resumes in the queue of a full server": 340047,
+		"a spare's first request blocks it":              380428,
+		"a hung server's last request leaves":            420024,
 	} {
 		t.Run(name, func(t *testing.T) { simulateSpares(t, seed) })
 	}
