@@ -123,7 +123,6 @@ func TestRareSeeds(t *testing.T) {
 		"polls recover before a lost connection closes":        330240,
 		"polls recover before keep-alives begin":               351904,
 		"a request follows a failed canary":                    370542,
-		"a wrong server gets only one request":                 351707,
 	} {
 		t.Run(name, func(t *testing.T) { simulate(t, seed) })
 	}

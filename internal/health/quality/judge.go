@@ -141,8 +141,6 @@ func (j *Judge) WantsSample(now time.Time, idle bool) bool {
 		return rested || j.checked.BadAnswers < suspiciousRun
 	case j.loadedTokenTime > 0:
 		return idle || rested
-	case j.doubtsLastAnswer() && newBadAnswers:
-		return rested
 	case j.work.Abandoned != j.checked.Abandoned && j.fastest > 0 && !j.work.Avoided:
 		// If no client waits for its answer, only a sample shows the speed.
 		return rested
@@ -159,10 +157,6 @@ func (j *Judge) WantsSample(now time.Time, idle bool) bool {
 func (j *Judge) clientsConfirmSpeed() bool { return j.fastest > 0 && j.fastest <= 2*j.work.TokenTime }
 
 func (j *Judge) suspectsAnswers() bool { return j.work.BadAnswers >= suspiciousRun }
-
-// doubtsLastAnswer reports whether a single bad answer is worth a sample. A server with little traffic
-// may take hours for a run of them. It must have passed before, or a bad sample would prove too little.
-func (j *Judge) doubtsLastAnswer() bool { return j.passed && j.work.BadAnswers > 0 }
 
 // Sampled records a sample, or the error that prevented it. Such an error proves nothing here:
 // ordinary canaries deal with timeouts.
@@ -183,8 +177,7 @@ func (j *Judge) Sampled(now time.Time, sample Sample, err error) {
 
 	if defect := sample.Defect(); defect != "" {
 		j.hasFailed = true
-		// An overloaded server may well give one client and one sample an error.
-		if j.wrong != "" || j.suspectsAnswers() || (j.doubtsLastAnswer() && !sample.Failed) {
+		if j.wrong != "" || j.suspectsAnswers() {
 			j.fail("a canary confirmed that its answers are " + defect)
 		}
 		return

@@ -19,7 +19,6 @@ type scene struct {
 	now     time.Time
 	work    evidence.Work
 	busy    bool
-	failed  bool
 	text    string
 	slower  int
 	err     error
@@ -49,7 +48,7 @@ func (s *scene) run(duration time.Duration, each func()) {
 		s.samples++
 		answer := Answer{Text: s.text, Tokens: SampleTokens}
 		took := time.Duration(s.slower*SampleTokens) * tokenTime
-		s.Sampled(s.now, Sample{Answer: answer, Failed: s.failed, Took: took, Alone: !s.busy}, s.err)
+		s.Sampled(s.now, Sample{Answer: answer, Took: took, Alone: !s.busy}, s.err)
 	}
 }
 
@@ -100,36 +99,6 @@ func TestJudge_WrongServerIsRestartedOnce(t *testing.T) {
 	s.text = "9, 10"
 	s.run(s.Interval, nil)
 	s.want(t, "", false)
-}
-
-func TestJudge_OneBadAnswer(t *testing.T) {
-	for name, c := range map[string]struct {
-		before, after string
-		failed        bool
-		wrong         string
-		samples       int
-	}{
-		"the client asked for it":  {before: "9, 10", after: "9, 10", samples: 1},
-		"the server has broken":    {before: "9, 10", after: "!!!!!!!!", wrong: Repeated, samples: 6},
-		"the server is overloaded": {before: "9, 10", failed: true, samples: 1},
-		"the model never passed":   {},
-	} {
-		t.Run(name, func(t *testing.T) {
-			s := newScene()
-			s.text = c.before
-			s.run(time.Minute, nil)
-
-			s.text = c.after
-			s.failed = c.failed
-			s.samples = 0
-			s.badAnswer()
-			s.run(time.Minute, nil)
-			s.want(t, c.wrong, c.wrong != "")
-			if s.samples != c.samples {
-				t.Errorf("%d samples, want %d", s.samples, c.samples)
-			}
-		})
-	}
 }
 
 func TestJudge_SlowdownIsMeasuredAlone(t *testing.T) {
