@@ -139,8 +139,9 @@ func (s *Stall) onset(latest time.Time) time.Time {
 func (s *Stall) checkRecovery(now time.Time, w Work) {
 	moved := w.Steps != s.steps || w.Parts != s.parts
 	restarted := w.Failed || w.Steps < s.steps
-	// The end of a suspicion does not outweigh a long silence that requests have seen.
-	cleared := s.wasStuck && s.silence < s.limit(now)
+	// The end of a suspicion does not outweigh a long silence that requests have seen, unless only a
+	// request could show a recovery.
+	cleared := s.wasStuck && (s.silence < s.limit(now) || w.NeedsTrial)
 	recovered := w.Stuck == 0 && (moved || cleared)
 
 	switch {

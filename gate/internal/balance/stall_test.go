@@ -131,3 +131,16 @@ func TestStall_OutlastsASuspicionThatComesAndGoes(t *testing.T) {
 		t.Error("the stall outlasts new output")
 	}
 }
+
+func TestStall_EndsWithItsSuspicionWithoutACanary(t *testing.T) {
+	var s Stall
+	now := time.Now()
+	s.Observe(now, Work{Steps: 1})
+	now = now.Add(time.Minute)
+	if !s.Observe(now, Work{Steps: 1, Waited: time.Minute, Stuck: time.Minute}) {
+		t.Error("it is not avoided")
+	}
+	if s.Observe(now, Work{Steps: 1, NeedsTrial: true}) {
+		t.Error("it gets no request that could show that it works")
+	}
+}
