@@ -21,10 +21,12 @@ func (e *engine) noteUnflushed(q *sequence) {
 	e.endedAt = time.Now()
 }
 
-// noteLongQueue records it if a stream gets its seat so late that gates may be racing it. It needs mu.
-func (e *engine) noteLongQueue(q *sequence) {
+// noteSeat records when a job gets a seat, and whether that is so late that gates may be racing it. It
+// needs mu.
+func (e *engine) noteSeat(q *sequence) {
 	e.run.change(func() {
 		job := &e.run.results[q.id]
+		job.seatedAt = [2]time.Time{job.seatedAt[1], time.Now()}
 		if q.stream && job.runs > 0 && time.Since(q.arrived) >= maxStuck-e.run.roundTrip(q.id) {
 			job.leftLongQueue = time.Now()
 		}
@@ -37,7 +39,8 @@ func (e *engine) noteLostQueueRace(q *sequence) {
 	untilCanceled := (promptSteps+1)*e.run.engine.step + e.run.roundTrip(q.id) + sampleInterval
 	e.run.change(func() {
 		job := &e.run.results[q.id]
-		if time.Since(q.seatedAt) <= untilCanceled && time.Since(job.leftLongQueue) <= untilCanceled {
+		bothJustBegan := time.Since(job.seatedAt[0]) <= untilCanceled
+		if bothJustBegan && !q.disturbed && time.Since(job.leftLongQueue) <= untilCanceled {
 			job.leftLongQueue = time.Time{}
 			job.queueRaces++
 		}

@@ -116,8 +116,6 @@ type sequence struct {
 	// ended is closed when the request has left the server.
 	ended   chan struct{}
 	arrived time.Time
-	// seatedAt is when it got a seat, or zero.
-	seatedAt time.Time
 	// busySince is that of its rank when it arrived.
 	busySince time.Time
 	// outputAt is when the server last sent a part of its answer, or zero.
@@ -284,9 +282,8 @@ func (e *engine) schedule() (takes time.Duration, busy bool) {
 func (e *engine) admit(q *sequence) {
 	e.running = append(e.running, q)
 	e.counters[q.rank].admitted++
-	q.seatedAt = time.Now()
 	if q.id != noJob {
-		e.noteLongQueue(q)
+		e.noteSeat(q)
 		e.run.started(q.id, e.name)
 	}
 	if !e.cached[q.conversation] {

@@ -215,7 +215,7 @@ func judgeHealth(r *run) []violation {
 		case r.incurable && kills > maxRestarts:
 			report("a wrong server was restarted again and again", -1, "%s, %d times", name, kills)
 		case len(r.revealed[name]) == 0 && r.faults[0].kind != serverErrors: // ordinary canaries show only errors
-		case spoilsOnlyText && !r.spoilers[name]: // it has had only embeddings
+		case spoilsOnlyText && !r.spoilers[name]: // it has written no text, as with only embeddings
 		case r.needsRestart() && kills == 0:
 			report("a wrong server was not restarted", -1, "a restart would cure %s", name)
 		}

@@ -18,6 +18,8 @@ type result struct {
 	lastEnded time.Duration
 	// disturbed counts its visits to servers that failed, stalled or drained meanwhile.
 	disturbed int
+	// seatedAt is when it got its last two seats, the earlier first.
+	seatedAt [2]time.Time
 	// leftLongQueue is when its continuation got a seat after a long wait in a server's queue.
 	leftLongQueue time.Time
 	// queueRaces counts the times that another server started it at about the same moment.
