@@ -119,10 +119,7 @@ func TestGate_StandbysThatAnswer(t *testing.T) {
 func TestGate_WaitsForASlowFirstRequest(t *testing.T) {
 	t.Parallel()
 	n := opens(t, single(t.TempDir()))
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	done := make(chan error, 1)
-	go func() { done <- n.Run(ctx) }()
+	defer runs(t, n)()
 
 	for group, c := range map[string]struct {
 		node, reason string
@@ -142,7 +139,7 @@ func TestGate_WaitsForASlowFirstRequest(t *testing.T) {
 		command := &pb.Command{Op: &pb.Command_ReportInstance{ReportInstance: report}}
 		var waits bool
 		wait.Until(t, time.Minute, func() error {
-			if _, err := n.proposer.Propose(ctx, command); err != nil {
+			if _, err := n.proposer.Propose(t.Context(), command); err != nil {
 				return err
 			}
 			waits = (groupsSeen{n}).Primary(group).Starting
@@ -154,10 +151,6 @@ func TestGate_WaitsForASlowFirstRequest(t *testing.T) {
 		if waits != c.want {
 			t.Errorf("%s: requests wait: %v", group, waits)
 		}
-	}
-	cancel()
-	if err := <-done; err != nil {
-		t.Error(err)
 	}
 }
 
