@@ -86,7 +86,8 @@ func (p *pool) grant(servers []balance.Server, eligible func(*ticket) bool, open
 		return slices.ContainsFunc(usable, open)
 	}
 	homeIsOpen := func(t *ticket) bool {
-		return slices.ContainsFunc(servers, func(s balance.Server) bool { return s.Node == t.home && open(s) })
+		isOpenHome := func(s balance.Server) bool { return s.Node == t.home && open(s) }
+		return t.home == "" || slices.ContainsFunc(servers, isOpenHome)
 	}
 
 	clients := max(1, p.queue.waiting.Clients())

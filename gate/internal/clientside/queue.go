@@ -86,7 +86,8 @@ func (q *queue) remove(ticket *ticket) bool {
 type ticket struct {
 	// call changes only under queue.mu while it waits, so the goroutine that grants places may read it.
 	call *call
-	// home is the request's first choice, which may have its prompt cached.
+	// home is a conversation's first choice, which may have its prompt cached. It is empty for other
+	// requests, which gain nothing by waiting for a certain server.
 	home string
 	standing
 	// clients is how many clients were waiting when it was granted.
@@ -225,6 +226,9 @@ func (p *pool) awaitPlace(call *call, out *http.Request) (balance.Server, *proto
 // newTicket returns the ticket with which a request waits in the queue.
 func (p *pool) newTicket(call *call) *ticket {
 	ticket := &ticket{call: call, standing: call.standing, granted: make(chan balance.Server, 1)}
+	if call.balancing.Conversation == "" {
+		return ticket
+	}
 	if servers := p.candidates(call, p.servers()); len(servers) > 0 {
 		ticket.home = servers[0].Node
 	}
