@@ -58,7 +58,9 @@ func fleetSettings() gate.Settings {
 // use everything, "chat" and "video" only that group, "twice" and "twice-too" may send two requests
 // between them, and "pair" two at a time.
 type fleet struct {
-	t *testing.T
+	// kind is that of all model servers.
+	kind string
+	t    *testing.T
 	// entry has the gate that clients use.
 	entry *gatetest.Node
 	nodes []*gatetest.Node
@@ -123,6 +125,7 @@ func startFleet(t *testing.T, server fleetServer, withApp bool, change ...func(*
 	}
 	world.Serve(f.nodes[0], 7)
 	f.entry = f.nodes[1]
+	f.kind = f.entry.Shared.Cluster.Kind("chat").Name
 	if withApp {
 		f.entry = &gatetest.Node{}
 		f.app, f.entry.Address = runAppGate(t)
@@ -155,7 +158,7 @@ func (f *fleet) follow(down ...string) {
 	table.Quorum = true
 	table.Groups = map[string]gate.GroupRouting{}
 	for _, group := range fleetGroups {
-		routing := gate.GroupRouting{Primary: gate.Primary{Exists: true}}
+		routing := gate.GroupRouting{Primary: gate.Primary{Exists: true}, Kind: f.kind}
 		if !slices.Contains(down, group) {
 			routing.Primary = gate.Primary{Exists: true, Node: "n1", Epoch: 7}
 			routing.Members = []string{"n1", "n2"}

@@ -40,6 +40,10 @@ func (c *checker) askForUsage() *protocol.Failure {
 	if changed == nil || int64(len(changed)) > c.cfg.Limits.KeptBody {
 		return nil // there is nothing to change, or the result would be too long to keep
 	}
+	isChat := call.Info.Dialect == dialect.Chat
+	if call.app != nil && bytes.Equal(body, usage.ProbeRequest(call.Info.ModelName, isChat)) {
+		return nil // that gate wants to see what the server does without the option
+	}
 	call.replaceBody(buffer.Whole(changed, &c.shared.Kept))
 	call.hideUsage = true
 	c.r.Header.Del("Accept-Encoding") // the response is rewritten

@@ -14,6 +14,7 @@ import (
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/internal/gatetest"
 	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 func TestTokens_AsksForUsage(t *testing.T) {
@@ -98,4 +99,27 @@ func TestTokens_FirstStreamDoesNotWaitForTheProbe(t *testing.T) {
 			}
 		}, gatetest.OfKind("vllm"), gatetest.WithResume(resume.Auto))
 	}
+}
+
+func TestTokens_OneProbeFindsForcedUsage(t *testing.T) {
+	const events = `data: {"choices":[{"text":"a","finish_reason":"stop"}]}` + "\n\n" +
+		`data: {"choices":[],"usage":{"prompt_tokens":7,"completion_tokens":1}}` + "\n\ndata: [DONE]\n\n"
+	var probes atomic.Int32
+	server := func(_, _ string, w http.ResponseWriter, r *http.Request) {
+		if body, _ := io.ReadAll(r.Body); strings.Contains(string(body), `"Hello"`) {
+			wait.Elapse(time.Duration(probes.Add(1)) * time.Second)
+		}
+		gatetest.Respond(w, r, "text/event-stream", events)
+	}
+	eachEntry(t, server, func(f *fleet) {
+		probes.Store(0)
+		const request = `{"model":"chat","stream":true,"prompt":"x"}`
+		gatetest.Ask(f.t, f.entry, "POST", gatetest.TextPath, request, "Api-Key", "all")
+		wait.Elapse(5 * time.Second)
+
+		_, got := gatetest.Ask(f.t, f.entry, "POST", gatetest.TextPath, request, "Api-Key", "all")
+		if got != events || probes.Load() != 1 {
+			f.t.Errorf("after %d probes, got\n%s", probes.Load(), got)
+		}
+	}, gatetest.OfKind("sglang"))
 }

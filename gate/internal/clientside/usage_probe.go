@@ -9,7 +9,6 @@ import (
 
 	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/gate/internal/exchange"
-	"github.com/hastate/hastate/gate/internal/jsonscan"
 	"github.com/hastate/hastate/gate/internal/upstream"
 	"github.com/hastate/hastate/gate/internal/usage"
 	"github.com/hastate/hastate/internal/servers/prefill"
@@ -54,7 +53,7 @@ func (g *Gate) startUsageProbe(request *exchange.Exchange, sent *http.Request) {
 	isChat := request.Info.Dialect == dialect.Chat
 	run := func(ctx context.Context, server upstream.Channel) (prefill.Support, error) {
 		post := server.Poster(ctx)
-		status, events, err := post(path, oneTokenRequest(model, isChat))
+		status, events, err := post(path, usage.ProbeRequest(model, isChat))
 		if err == nil && status == http.StatusOK {
 			g.forcedUsage.Store(group, hasUsageChunk(events))
 		}
@@ -65,17 +64,6 @@ func (g *Gate) startUsageProbe(request *exchange.Exchange, sent *http.Request) {
 	// prefill.Support, and Warnings must not take that for a server that cannot continue.
 	key := prefillKey{group: group, noWarning: true}
 	g.prefills.start(key, prefillTTL, newChannel, run)
-}
-
-// oneTokenRequest returns the body of a chat or completion request for a stream of one token.
-func oneTokenRequest(model string, isChat bool) []byte {
-	request := map[string]any{"model": model, "stream": true, "max_tokens": 1}
-	if isChat {
-		request["messages"] = []map[string]string{{"role": "user", "content": "Hello"}}
-	} else {
-		request["prompt"] = "Hello"
-	}
-	return jsonscan.Line(request)
 }
 
 // hasUsageChunk reports whether a stream of server-sent events has a usage chunk.
