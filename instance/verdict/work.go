@@ -202,7 +202,7 @@ func (j *Judge) shedsProbes() bool {
 	works := cameBefore && (work.Unanswered < j.limits.Prefill || j.mayBeWorking(work.Unanswered))
 
 	reportsFailure := j.probes.reportedFailure != ""
-	return reportsFailure && !j.hasRecentReading() && work.BadAnswers == 0 && (serves || works)
+	return reportsFailure && !j.hasRecentReading() && work.BadAnswers < suspiciousRun && (serves || works)
 }
 
 // unservedCounts reports whether requests without output are the only sign of a hang.
@@ -261,7 +261,7 @@ func (j *Judge) trackMissing() {
 	gate.recentlyWaiting[0] = gate.work.Waiting
 
 	// Only a canary would end this suspicion.
-	lasts := missing && j.watched-gate.missingSince >= j.limits.Idle
+	lasts := missing && j.watched-gate.missingSince >= j.limits.Idle && !j.gaugesMayLag()
 	noOutput := j.watched-gate.outputAt >= j.limits.Idle && gate.work.LongestWait >= j.limits.Idle
 	if lasts && noOutput && j.canariesCanRun() {
 		gate.lost = true

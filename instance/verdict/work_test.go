@@ -397,3 +397,34 @@ func TestJudge_LaterRequestDoesNotExcuseACanary(t *testing.T) {
 
 // This compiles only while Judge is comparable, as it has been since release 0.1.0.
 var _ map[Judge]bool
+
+func TestJudge_GaugesThatLagHaveLostNoOutput(t *testing.T) {
+	g := newGated()
+	g.readErr = nil
+	g.canaryResult = context.DeadlineExceeded
+	g.CanarySent(g.at)
+	g.CanaryEnded(g.at, nil)
+
+	shown := uint32(0)
+	g.pass(2*quick.Idle, func() {
+		shown++
+		g.waits()
+		g.work.Waiting = int(shown) + 3
+		g.reading = preset.Progress{Steps: g.reading.Steps + 1, Running: shown}
+	})
+	if stuck := g.Verdict().Suspicion.Stuck; stuck != 0 {
+		t.Errorf("each request shows after three readings, and it is stuck for %v", stuck)
+	}
+}
+
+func TestJudge_OneBadAnswerDoesNotFailAFullServer(t *testing.T) {
+	for badAnswers, wantsFailure := range map[int]bool{1: false, suspiciousRun: true} {
+		g := newGated()
+		g.look = preset.Look{Reach: preset.Answered, State: stFailed, Reason: "503"}
+		g.work.BadAnswers = badAnswers
+		g.pass(quick.Prefill/2, g.waits)
+		if got := g.Verdict(); (got.State == stFailed) != wantsFailure {
+			t.Errorf("after %d bad answers, it is %v", badAnswers, got.State)
+		}
+	}
+}
