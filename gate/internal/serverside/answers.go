@@ -45,13 +45,20 @@ func (v *Visit) watchAnswer(res *http.Response) {
 	exchange.SetReader(res, reader)
 }
 
-// noteAnswer counts an answer that is good, or that a broken server would give.
-func (s *Server) noteAnswer(answer quality.Answer) {
+// noteAnswer counts an answer that is good, or that a broken server would give. asked is when its
+// request came.
+func (s *Server) noteAnswer(answer quality.Answer, asked time.Time) {
 	if answer.Defect() != "" {
-		s.badAnswers.Add(1)
+		if s.badAnswers.Add(1) == 1 {
+			s.firstBadAsked.Store(&asked)
+		}
 		return
 	}
-	s.badAnswers.Store(0)
+
+	// The answer to an earlier request may have begun before the server broke.
+	if first := s.firstBadAsked.Load(); first == nil || !asked.Before(*first) {
+		s.badAnswers.Store(0)
+	}
 	if answer.Varied() {
 		s.goodAnswers.Add(1)
 	}
@@ -144,5 +151,5 @@ func (a *answerReader) judgeDocument() {
 
 func (a *answerReader) judge(answer quality.Answer) {
 	a.done = true
-	a.visit.server.noteAnswer(answer)
+	a.visit.server.noteAnswer(answer, a.visit.attempt.Began())
 }

@@ -105,3 +105,34 @@ func TestPulse_Busy(t *testing.T) {
 		}
 	})
 }
+
+func TestPulse_OnlyALaterRequestClearsBadAnswers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		finish := make(chan struct{})
+		w := gatetest.NewWorld(t)
+		n1 := w.Add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			text := r.Header.Get("Text")
+			if text == "earlier" {
+				<-finish
+			}
+			gatetest.Respond(w, r, "application/json", `{"choices":[{"text":"`+text+`"}]}`)
+		}))
+		w.Serve(n1, 7)
+		badAnswersAfter := func(text string) int {
+			gatetest.Ask(t, n1, http.MethodPost, gatetest.TextPath, "{}", "Text", text)
+			return n1.Gate.Work("default").BadAnswers
+		}
+
+		earlier := make(chan int)
+		go func() { earlier <- badAnswersAfter("earlier") }()
+		wait.Elapse(time.Second)
+		badAnswersAfter("!!!!!!!!")
+		close(finish)
+		if count := <-earlier; count != 1 {
+			t.Errorf("%d bad answers after a good one that began before", count)
+		}
+		if count := badAnswersAfter("later"); count != 0 {
+			t.Errorf("%d bad answers after a new good one", count)
+		}
+	})
+}

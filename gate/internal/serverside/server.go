@@ -103,6 +103,8 @@ type Server struct {
 	responses atomic.Uint64
 	// badAnswers is evidence.Work.BadAnswers.
 	badAnswers atomic.Int64
+	// firstBadAsked is when the request came whose text last began such a run, or nil.
+	firstBadAsked atomic.Pointer[time.Time]
 	// goodAnswers is evidence.Work.GoodAnswers.
 	goodAnswers atomic.Uint64
 	// abandoned is evidence.Work.Abandoned.

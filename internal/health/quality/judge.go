@@ -177,7 +177,10 @@ func (j *Judge) Sampled(now time.Time, sample Sample, err error) {
 
 	if defect := sample.Defect(); defect != "" {
 		j.hasFailed = true
-		if j.wrong != "" || j.suspectsAnswers() {
+		// One bad answer is no reason for a sample, but this one was taken anyway. An error may only
+		// mean that a client has the server's one slot.
+		clientAgrees := j.passed && !sample.Failed && j.work.BadAnswers > 0
+		if j.wrong != "" || j.suspectsAnswers() || clientAgrees {
 			j.fail("a canary confirmed that its answers are " + defect)
 		}
 		return

@@ -198,3 +198,27 @@ func TestJudge_ClientsThatTimeOutLeadToSamples(t *testing.T) {
 		})
 	}
 }
+
+func TestJudge_RoutineSampleConfirmsOneBadAnswer(t *testing.T) {
+	good := Sample{Answer: Answer{Text: "9, 10"}}
+	garbled := Sample{Answer: Answer{Text: "!!!!!!!!"}}
+	for name, c := range map[string]struct {
+		first, second Sample
+		badAnswers    int
+		wrong         string
+	}{
+		"both are garbled":           {good, garbled, 1, Repeated},
+		"no client has seen it":      {good, garbled, 0, ""},
+		"the model has never passed": {garbled, garbled, 1, ""},
+		"its one slot is taken":      {good, Sample{Failed: true}, 1, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newScene()
+			s.Observe(s.work, "m")
+			s.Sampled(s.now, c.first, nil)
+			s.Observe(evidence.Work{BadAnswers: c.badAnswers}, "m")
+			s.Sampled(s.now, c.second, nil)
+			s.want(t, c.wrong, false)
+		})
+	}
+}
