@@ -53,7 +53,8 @@ type Report struct {
 	// Unsure is set if the stall may only be a request that takes long. Release 0.5.0 sends neither
 	// this field nor the next five.
 	Unsure bool `json:"unsure,omitempty"`
-	// Blocked is set if the stalled server does not even respond to health checks.
+	// Blocked is set if the server does not even respond to health checks. One that is known to
+	// recover from that is not Stalled.
 	Blocked bool `json:"blocked,omitempty"`
 	// Causes are the requests that may have caused the stall.
 	Causes Causes `json:"causes,omitempty"`
@@ -78,7 +79,8 @@ type Report struct {
 	MostSeated int `json:"most_seated,omitempty"`
 	// Seats is Window.Seats.
 	Seats int `json:"seats,omitempty"`
-	// Unlimited counts the requests that came while no Window applied, or only a guessed one.
+	// Unlimited counts the requests that came while no Window applied, or only a guessed one. That
+	// includes those from before a reload, which are not in Running.
 	Unlimited int `json:"unlimited,omitempty"`
 	Offer
 	Pace

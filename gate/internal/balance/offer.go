@@ -50,6 +50,9 @@ func (o Offer) Lists(model string) bool {
 	return false
 }
 
+// ListsSeveral reports whether the server lists more than one model, as it does with adapters.
+func (o Offer) ListsSeveral() bool { return strings.Contains(o.Models, "\n") }
+
 // Lacks reports whether the server lists its models, and this one is not among them.
 func (o Offer) Lacks(model string) bool { return o.Models != "" && !o.Lists(model) }
 

@@ -33,6 +33,7 @@ func (s *Server) Report() balance.Report {
 		Weight:        cmp.Or(s.Weight, 1),
 		StoresNothing: s.storesNothing.Load(),
 		PriorityOrder: s.priorityOrder.Load(),
+		Blocked:       status.Suspicion.Unresponsive > 0,
 		Slowed:        status.Suspicion.Slowed,
 		Wrong:         status.Suspicion.Wrong != "",
 	}
@@ -55,7 +56,7 @@ func (s *Server) Report() balance.Report {
 	report.Shared = s.slots.senders.Besides(exchange.LocalGate, now)
 	knowsPriorities := servers.Of(s.Kind).Priority.Header != ""
 	report.Yields = knowsPriorities && s.slots.yields && report.Running > 0
-	report.Unlimited = min(s.slots.unlimited, report.Running)
+	report.Unlimited = min(s.slots.unlimited, report.Running) + s.observeInherited(now, status, &report)
 	s.adjustWindow(&report, now)
 	return report
 }

@@ -52,6 +52,8 @@ type slots struct {
 	yields bool
 	// unlimited is balance.Report.Unlimited.
 	unlimited int
+	// inherited are the requests from before a reload.
+	inherited inherited
 }
 
 // mixedMemory is how long a server's counts may still include requests for another model.

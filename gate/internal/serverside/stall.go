@@ -163,10 +163,12 @@ func (s *Server) findCauses(now, since time.Time, status InstanceStatus, waiting
 	unresponsive := status.Suspicion.Unresponsive
 	respondedFor := now.Sub(since) - unresponsive
 	countersLag := respondedFor > 2*readingInterval && s.wasBusy(since) // an idle server is read less often
+	if unresponsive > 0 && status.counted() {
+		earliest = earliest.Add(readingInterval)
+	}
 	switch {
 	case unresponsive > 0 && status.counted() && !countersLag:
 		lastWell = since.Add(readingInterval - causeAfter)
-		earliest = earliest.Add(readingInterval)
 	case unresponsive > 0 && respondedFor > 0:
 		lastWell = now.Add(-unresponsive)
 	}
@@ -261,7 +263,6 @@ func oldestInLine(candidates []*exchange.Attempt) (oldest *exchange.Attempt) {
 func (s *Server) describeStall(report *balance.Report, status InstanceStatus, now time.Time) {
 	found := &s.slots.causes
 	report.Unsure = s.slots.stall.Unsure
-	report.Blocked = found.blocked
 	if s.slots.yielding.Load() {
 		return // all requests have to leave
 	}
