@@ -27,7 +27,8 @@ func (e *engine) noteSeat(q *sequence) {
 	e.run.change(func() {
 		job := &e.run.results[q.id]
 		job.seatedAt = [2]time.Time{job.seatedAt[1], time.Now()}
-		if q.stream && job.runs > 0 && time.Since(q.arrived) >= maxStuck-e.run.roundTrip(q.id) {
+		displaced := job.runs > 0 || job.disturbed > 0
+		if q.stream && displaced && time.Since(q.arrived) >= maxStuck-e.run.roundTrip(q.id) {
 			job.leftLongQueue = time.Now()
 		}
 	})

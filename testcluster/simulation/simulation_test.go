@@ -123,6 +123,12 @@ func TestRareSeeds(t *testing.T) {
 		"polls recover before a lost connection closes":        330240,
 		"polls recover before keep-alives begin":               351904,
 		"a request follows a failed canary":                    370542,
+		"impatient clients share one-slot servers":             430314,
+		"good answers from before a defect end late":           431413,
+		"a stream loses its server before its first token":     431593,
+		"a wrong server gives only one answer":                 351707,
+		"a usage probe meets a burst of chats":                 410894,
+		"a request comes well before a freeze":                 431984,
 	} {
 		t.Run(name, func(t *testing.T) { simulate(t, seed) })
 	}

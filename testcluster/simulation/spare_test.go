@@ -545,6 +545,8 @@ func TestRareSeeds_Spares(t *testing.T) {
 		"a stream resumes in the queue of a full server": 340047,
 		"a spare's first request blocks it":              380428,
 		"a hung server's last request leaves":            420024,
+		"requests wait for an adapter during a reload":   420122,
+		"a server blocks again after a long stall":       420175,
 	} {
 		t.Run(name, func(t *testing.T) { simulateSpares(t, seed) })
 	}

@@ -152,6 +152,9 @@ func (a Allowance) MayRun(balanced bool) bool {
 	return a.crashes < maxCrashes && a.losses < maxLosses && (balanced || a.MayWait())
 }
 
+// HasLost reports whether the request has lost an attempt.
+func (a Allowance) HasLost() bool { return a.losses > 0 }
+
 // MayWait reports whether it may wait for a server to start or to become the primary.
 func (a Allowance) MayWait() bool { return a.inARow < maxInARow }
 

@@ -17,6 +17,7 @@ func TestRace_AStreamInTheQueueOfAServer(t *testing.T) {
 	var (
 		full    = &gate.InstanceStatus{Steps: 7, Running: 2, Queued: 1}
 		crashes = scriptedAttempt{crashes: true}
+		dies    = scriptedAttempt{status: &gate.InstanceStatus{Steps: 7}, diesEarly: true}
 		works   = scriptedAttempt{reads: time.Second}
 		queues  = scriptedAttempt{reads: 30 * time.Second, status: full}
 		stops   = scriptedAttempt{reads: 15 * time.Second, status: full, fallsSilent: true}
@@ -31,6 +32,7 @@ func TestRace_AStreamInTheQueueOfAServer(t *testing.T) {
 		seconds float64
 	}{
 		"a resumed stream moves to a free seat":   {script{crashes, queues, works}, []int{2, 2, 1, 1}, 2, 16},
+		"also before its first word":              {script{dies, queues, works}, []int{2, 2, 1, 1}, 1, 16},
 		"no seat is free":                         {script{crashes, queues}, []int{2, 2, 2, 2}, 2, 35},
 		"it gets only one second attempt":         {script{crashes, queues, queues}, []int{2, 2, 1, 1}, 2, 35},
 		"a later silence is raced too":            {script{crashes, stops, queues, works}, []int{2, 2, 1, 1}, 3, 28},

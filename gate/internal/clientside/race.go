@@ -32,8 +32,8 @@ type secondAttempt struct {
 	stream *resumable
 	// fellSilent is set if first had had output when the race began.
 	fellSilent bool
-	// hadOutput is set if that stream had had output, from the first attempt or an earlier one.
-	hadOutput bool
+	// displaced is what call.isDisplacedStream reported then.
+	displaced bool
 	// cause is what is wrong with the first attempt.
 	cause error
 	// mayWait lets the second attempt queue, with priority, when all servers are full.
@@ -167,7 +167,7 @@ func (g *Gate) newSecondAttempt(first *exchange.Attempt, now time.Time, cause er
 		waitingSince: since,
 		stream:       stream,
 		fellSilent:   first.Outputs() > 0,
-		hadOutput:    first.Outputs() > 0 || (stream != nil && stream.splicer.Delivered()),
+		displaced:    parent.isDisplacedStream(),
 		cause:        cause,
 		mayWait:      mayWait,
 		won:          make(chan struct{}),
@@ -388,7 +388,8 @@ func endNeedlessRace(first *exchange.Attempt, inTrouble bool) {
 	}
 	// Each delivery ends the attempt's current wait.
 	delivered := first.WaitingSince() != call.second.waitingSince
-	streamStalled := call.second.hadOutput && errors.Is(call.second.cause, exchange.ErrStalled)
+	streamWaits := call.second.fellSilent || call.second.displaced
+	streamStalled := streamWaits && errors.Is(call.second.cause, exchange.ErrStalled)
 	if delivered || (!inTrouble && !streamStalled) {
 		call.dropSecond(first)
 	}

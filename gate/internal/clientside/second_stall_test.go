@@ -24,6 +24,8 @@ type scriptedAttempt struct {
 	// status, unless it is nil, is what the server reports from the start of the attempt. The server
 	// then sends its headers at once, as vLLM does.
 	status *gate.InstanceStatus
+	// blocks holds those headers back, and diesEarly ends the attempt before its word.
+	blocks, diesEarly bool
 	// It then finishes the stream, unless one of these is set.
 	crashes, hangs bool
 	// fallsSilent is hangs without a suspicion, and with losesHost its gate sends no more reports.
@@ -89,10 +91,15 @@ func (p *scriptedPool) server(status *atomic.Pointer[gate.InstanceStatus], lost 
 		w.Header().Set("Content-Type", "text/event-stream")
 		if attempt.status != nil {
 			status.Store(attempt.status)
+		}
+		if attempt.status != nil && !attempt.blocks {
 			_ = http.NewResponseController(w).Flush()
 		}
 		if retry.Sleep(r.Context(), attempt.reads) != nil {
 			return
+		}
+		if attempt.diesEarly {
+			panic(http.ErrAbortHandler)
 		}
 
 		send(`{"id":"c","choices":[{"index":0,"text":" word","finish_reason":null}]}`)
@@ -185,6 +192,34 @@ func TestStall_ASecondAttemptAtAServerWithoutCounters(t *testing.T) {
 				}}
 				if words := streamWords(t, pool.start(t)); words != 2 || pool.attempts.Load() != c.attempts {
 					t.Errorf("%d words in %d attempts, want 2 in %d", words, pool.attempts.Load(), c.attempts)
+				}
+			})
+		})
+	}
+}
+
+// A server that has not worked yet, or is known to recover, is blocked without being stalled.
+func TestStall_AContinuationAtABlockedServer(t *testing.T) {
+	var (
+		unresponsive = &gate.InstanceStatus{Suspicion: evidence.Suspicion{Unresponsive: 3 * time.Second}}
+		works        = scriptedAttempt{}
+		crashes      = scriptedAttempt{crashes: true}
+		diesEarly    = scriptedAttempt{status: &gate.InstanceStatus{}, diesEarly: true}
+		blocks       = scriptedAttempt{reads: 20 * time.Second, status: unresponsive, blocks: true}
+		reads        = scriptedAttempt{reads: 20 * time.Second, status: &gate.InstanceStatus{}, blocks: true}
+	)
+	for name, script := range map[string][]scriptedAttempt{
+		"it leaves":                            {crashes, blocks, works},
+		"only once":                            {crashes, blocks, blocks},
+		"not if the server responds to probes": {crashes, reads},
+		"not before its first word":            {diesEarly, blocks},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				pool := &scriptedPool{script: script}
+				streamWords(t, pool.start(t))
+				if attempts := int(pool.attempts.Load()); attempts != len(script) {
+					t.Errorf("%d attempts, want %d", attempts, len(script))
 				}
 			})
 		})

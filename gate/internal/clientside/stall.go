@@ -19,7 +19,7 @@ const (
 	// one. After that it gets the last one, because it is more likely to be a bystander than to fail
 	// there.
 	secondServerTime = 2 * time.Minute
-	// maxQueuedPause is how long a resumed stream waits in one server's queue before it is raced. If
+	// maxQueuedPause is how long a displaced stream waits in one server's queue before it is raced. If
 	// its prompt stalls that server instead, the server has reported that by then.
 	maxQueuedPause = 2 * balance.StallTime
 )
@@ -101,14 +101,35 @@ func (g *Gate) raceSilentStreams(pool *pool, node string, running []*exchange.At
 	})
 }
 
-// raceQueuedStream starts a second attempt for a resumed stream that waits at a server with a queue,
+// leaveBlocked moves the streams that a blocked server has not begun to continue. The server may only
+// be busy, but their clients are in the middle of a response.
+func (p *pool) leaveBlocked(running []*exchange.Attempt, now time.Time, blocked balance.Report) {
+	others := only(p.servers(), func(s balance.Server) bool { return !s.Blocked && p.isWorking(s) })
+	terms := raceTerms{mayWait: true, unsure: true, canContinue: p.canContinue(blocked, others)}
+	for _, attempt := range running {
+		call := callOf(attempt.Request)
+		waits := attempt.Kind() == attempts.Balanced && attempt.Waited(now, balance.StallTime)
+		if call != nil && waits && call.hasDelivered() {
+			call.escape(attempt, exchange.ErrStalled, terms)
+		}
+	}
+}
+
+// hasDelivered reports whether the request is a stream whose client has had output.
+func (c *call) hasDelivered() bool {
+	stream, unlock := c.lockWithStream()
+	defer unlock()
+	return stream != nil && stream.splicer.Delivered()
+}
+
+// raceQueuedStream starts a second attempt for a displaced stream that waits at a server with a queue,
 // if another server has a free seat. The pool is often full when a server fails, and has room again
 // once that has restarted or a spare has come. It races one stream, because that may take the last seat.
 func (g *Gate) raceQueuedStream(pool *pool, running []*exchange.Attempt, now time.Time, full balance.Report) {
 	i := slices.IndexFunc(running, func(attempt *exchange.Attempt) bool {
 		call := callOf(attempt.Request)
 		waits := attempt.Outputs() == 0 && attempt.Waited(now, maxQueuedPause)
-		return call != nil && waits && call.mayRaceContinuation(attempt, now)
+		return call != nil && waits && call.mayRaceInQueue(attempt, now)
 	})
 	if i < 0 {
 		return
@@ -122,14 +143,23 @@ func (g *Gate) raceQueuedStream(pool *pool, running []*exchange.Attempt, now tim
 	}
 }
 
-// mayRaceContinuation reports whether attempt continues a stream whose client has had output, and may
-// have a second attempt now.
-func (c *call) mayRaceContinuation(attempt *exchange.Attempt, now time.Time) bool {
-	stream, unlock := c.lockWithStream()
+// mayRaceInQueue reports whether attempt is that of a displaced stream, and may have a second attempt
+// now.
+func (c *call) mayRaceInQueue(attempt *exchange.Attempt, now time.Time) bool {
+	_, unlock := c.lockWithStream()
 	defer unlock()
-	continues := attempt == c.attempt && stream != nil && stream.active && stream.splicer.Delivered()
 	canRace := c.second == nil && !c.lastTry && !now.Before(c.nextRace)
-	return continues && canRace && c.allowance().MayRaceStall(now)
+	return attempt == c.attempt && c.isDisplacedStream() && canRace && c.allowance().MayRaceStall(now)
+}
+
+// isDisplacedStream reports whether the request is a stream that has come from another server, with
+// output or after a failure, and has only the headers from its current one. The caller holds the locks
+// of lockWithStream.
+func (c *call) isDisplacedStream() bool {
+	if c.stream == nil || !c.stream.active || c.attempt.Outputs() > 0 {
+		return false
+	}
+	return c.stream.splicer.Delivered() || c.allowance().HasLost()
 }
 
 // awaitSecondServer keeps a request from the last working server, if its own has failed while the

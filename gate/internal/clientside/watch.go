@@ -216,6 +216,9 @@ func (g *Gate) checkMember(pool *pool, server attempts.Server, running []*exchan
 		if report.Queued > 0 {
 			g.raceQueuedStream(pool, running, now, report)
 		}
+		if report.Blocked {
+			pool.leaveBlocked(running, now, report)
+		}
 	}
 	if !silent && !report.Stalled && !report.Draining {
 		return
