@@ -106,7 +106,7 @@ func TestTokens_OneProbeFindsForcedUsage(t *testing.T) {
 		`data: {"choices":[],"usage":{"prompt_tokens":7,"completion_tokens":1}}` + "\n\ndata: [DONE]\n\n"
 	var probes atomic.Int32
 	server := func(_, _ string, w http.ResponseWriter, r *http.Request) {
-		if body, _ := io.ReadAll(r.Body); strings.Contains(string(body), `"Hello"`) {
+		if body, _ := io.ReadAll(r.Body); strings.Contains(string(body), `"prompt":"Hello"`) {
 			wait.Elapse(time.Duration(probes.Add(1)) * time.Second)
 		}
 		gatetest.Respond(w, r, "text/event-stream", events)

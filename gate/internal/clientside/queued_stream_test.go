@@ -17,7 +17,7 @@ func TestRace_AStreamInTheQueueOfAServer(t *testing.T) {
 	var (
 		full    = &gate.InstanceStatus{Steps: 7, Running: 2, Queued: 1}
 		crashes = scriptedAttempt{crashes: true}
-		dies    = scriptedAttempt{status: &gate.InstanceStatus{Steps: 7}, diesEarly: true}
+		dies    = scriptedAttempt{reads: time.Second, status: &gate.InstanceStatus{Steps: 7, Running: 3}, diesEarly: true}
 		works   = scriptedAttempt{reads: time.Second}
 		queues  = scriptedAttempt{reads: 30 * time.Second, status: full}
 		stops   = scriptedAttempt{reads: 15 * time.Second, status: full, fallsSilent: true}

@@ -204,7 +204,7 @@ func TestStall_AContinuationAtABlockedServer(t *testing.T) {
 		unresponsive = &gate.InstanceStatus{Suspicion: evidence.Suspicion{Unresponsive: 3 * time.Second}}
 		works        = scriptedAttempt{}
 		crashes      = scriptedAttempt{crashes: true}
-		diesEarly    = scriptedAttempt{status: &gate.InstanceStatus{}, diesEarly: true}
+		diesEarly    = scriptedAttempt{reads: time.Second, status: &gate.InstanceStatus{}, diesEarly: true}
 		blocks       = scriptedAttempt{reads: 20 * time.Second, status: unresponsive, blocks: true}
 		reads        = scriptedAttempt{reads: 20 * time.Second, status: &gate.InstanceStatus{}, blocks: true}
 	)
