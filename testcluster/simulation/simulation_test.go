@@ -129,6 +129,7 @@ func TestRareSeeds(t *testing.T) {
 		"a wrong server gives only one answer":                 351707,
 		"a usage probe meets a burst of chats":                 410894,
 		"a request comes well before a freeze":                 431984,
+		"late headers end a race on a slow link":               450458,
 	} {
 		t.Run(name, func(t *testing.T) { simulate(t, seed) })
 	}

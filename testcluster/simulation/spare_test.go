@@ -547,6 +547,8 @@ func TestRareSeeds_Spares(t *testing.T) {
 		"a hung server's last request leaves":            420024,
 		"requests wait for an adapter during a reload":   420122,
 		"a server blocks again after a long stall":       420175,
+		"a new spare is blocked when a race begins":      460190,
+		"a request waits at a server that returns 500":   460196,
 	} {
 		t.Run(name, func(t *testing.T) { simulateSpares(t, seed) })
 	}

@@ -79,10 +79,11 @@ func (p *pool) fitting(call *call, servers []balance.Server) []balance.Server {
 		servers = p.prefer(call, servers, func(s balance.Server) bool { return !s.Lacks(model) })
 	}
 
-	// A second attempt needs another server that works. It prefers another host, because the other
-	// servers of a host are likely to hang with the first.
+	// A second attempt needs another server that works. It prefers one that responds, and then another
+	// host, because the other servers of a host are likely to hang with the first.
 	if call.rival != nil && call.rival.Active() {
 		servers = only(servers, func(s balance.Server) bool { return p.isWorking(s) && s.Node != call.rivalNode })
+		servers = p.prefer(call, servers, func(s balance.Server) bool { return !s.Blocked })
 		servers = p.prefer(call, servers, func(s balance.Server) bool {
 			return p.host(s.Node) != p.host(call.rivalNode)
 		})

@@ -226,7 +226,6 @@ func (s *secondAttempt) run(gate *Gate) {
 	parent := call.parent
 	defer call.Copies.Release()
 
-	began := time.Now()
 	failure := s.send(gate)
 	// Started means that a server may have run the request, and Final usually that it responded
 	// with an error.
@@ -236,7 +235,9 @@ func (s *secondAttempt) run(gate *Gate) {
 	serverFailed := failure != nil && failure.Started && s.ctx.Err() == nil && !escaped
 
 	if reachedServer && !serverFailed && !escaped && errors.Is(s.cause, exchange.ErrStalled) {
-		s.chargeStall(time.Since(began))
+		// Connecting and sending take two round trips, in which no server works on it.
+		inTransit := 2 * gate.gates.RoundTrip(call.target.name(gate.cfg.Node), call.Group)
+		s.chargeStall(time.Since(call.attemptBegan) - inTransit)
 	}
 
 	// With a response, end the race. Either the request adopts the response, or ctx is canceled.

@@ -266,6 +266,9 @@ func (s *Server) describeStall(report *balance.Report, status InstanceStatus, no
 	if s.slots.yielding.Load() {
 		return // all requests have to leave
 	}
+	if report.Wrong && report.Unsure && !found.blocked {
+		return // its errors explain why it has no output
+	}
 	if found.large != nil && !s.isLarge(found.large) {
 		found.large = nil // another engine has answered a request of that size since
 	}
