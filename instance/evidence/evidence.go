@@ -48,6 +48,8 @@ type Work struct {
 	// BadAnswers counts the server's latest answers that were all empty, one repeated token, or a
 	// server error.
 	BadAnswers int
+	// LastFailed is set if the latest answer had status 500.
+	LastFailed bool
 	// GoodAnswers grows with each answer of generated text that no broken server would give.
 	GoodAnswers uint64
 	// TokenTime is the time per token of its latest answers, or 0.

@@ -202,7 +202,7 @@ func (j *Judge) shedsProbes() bool {
 	works := cameBefore && (work.Unanswered < j.limits.Prefill || j.mayBeWorking(work.Unanswered))
 
 	reportsFailure := j.probes.reportedFailure != ""
-	return reportsFailure && !j.hasRecentReading() && work.BadAnswers < suspiciousRun && (serves || works)
+	return reportsFailure && !j.hasRecentReading() && !work.LastFailed && (serves || works)
 }
 
 // unservedCounts reports whether requests without output are the only sign of a hang.

@@ -417,14 +417,15 @@ func TestJudge_GaugesThatLagHaveLostNoOutput(t *testing.T) {
 	}
 }
 
-func TestJudge_OneBadAnswerDoesNotFailAFullServer(t *testing.T) {
-	for badAnswers, wantsFailure := range map[int]bool{1: false, suspiciousRun: true} {
+func TestJudge_OnlyErrorsFailAServerThatRefusesProbes(t *testing.T) {
+	for _, lastFailed := range []bool{false, true} {
 		g := newGated()
 		g.look = preset.Look{Reach: preset.Answered, State: stFailed, Reason: "503"}
-		g.work.BadAnswers = badAnswers
+		g.work.BadAnswers = suspiciousRun
+		g.work.LastFailed = lastFailed
 		g.pass(quick.Prefill/2, g.waits)
-		if got := g.Verdict(); (got.State == stFailed) != wantsFailure {
-			t.Errorf("after %d bad answers, it is %v", badAnswers, got.State)
+		if got := g.Verdict(); (got.State == stFailed) != lastFailed {
+			t.Errorf("the last answer was an error: %v, and it is %v", lastFailed, got.State)
 		}
 	}
 }

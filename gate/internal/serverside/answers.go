@@ -49,16 +49,10 @@ func (v *Visit) watchAnswer(res *http.Response) {
 // request came.
 func (s *Server) noteAnswer(answer quality.Answer, asked time.Time) {
 	if answer.Defect() != "" {
-		if s.badAnswers.Add(1) == 1 {
-			s.firstBadAsked.Store(&asked)
-		}
+		s.badAnswers.addWrongText(asked)
 		return
 	}
-
-	// The answer to an earlier request may have begun before the server broke.
-	if first := s.firstBadAsked.Load(); first == nil || !asked.Before(*first) {
-		s.badAnswers.Store(0)
-	}
+	s.badAnswers.addGood(asked)
 	if answer.Varied() {
 		s.goodAnswers.Add(1)
 	}

@@ -19,12 +19,12 @@ func (s *Server) Work() evidence.Work {
 	work := evidence.Work{
 		Output:      s.parts.Load(),
 		Responses:   s.responses.Load(),
-		BadAnswers:  int(s.badAnswers.Load()),
 		GoodAnswers: s.goodAnswers.Load(),
 		Abandoned:   s.abandoned.Load(),
 		// Warming counts, so that a canary that waits behind it is not taken for a failure.
 		Busy: s.warming.Busy(),
 	}
+	work.BadAnswers, work.LastFailed = s.badAnswers.read()
 	running := s.runningAttempts()
 	for _, attempt := range running {
 		if !attempt.Request.Info.SkipsEngine {
@@ -124,9 +124,9 @@ func (v *Visit) noteStatus(status int) {
 	case rejected && time.Since(v.attempt.Began()) >= time.Second:
 		v.server.parts.Add(1)
 	case status < http.StatusMultipleChoices && !info.Generates:
-		v.server.badAnswers.Store(0) // generated text is judged as it passes
+		v.server.badAnswers.addGood(v.attempt.Began()) // generated text is judged as it passes
 	case status == http.StatusInternalServerError && !v.badInput:
-		v.server.badAnswers.Add(1)
+		v.server.badAnswers.addError()
 	}
 }
 

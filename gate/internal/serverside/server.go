@@ -102,9 +102,7 @@ type Server struct {
 	// responses counts the successful responses to any request.
 	responses atomic.Uint64
 	// badAnswers is evidence.Work.BadAnswers.
-	badAnswers atomic.Int64
-	// firstBadAsked is when the request came whose text last began such a run, or nil.
-	firstBadAsked atomic.Pointer[time.Time]
+	badAnswers badAnswers
 	// goodAnswers is evidence.Work.GoodAnswers.
 	goodAnswers atomic.Uint64
 	// abandoned is evidence.Work.Abandoned.
