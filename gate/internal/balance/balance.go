@@ -53,8 +53,8 @@ type Report struct {
 	// Unsure is set if the stall may only be a request that takes long. Release 0.5.0 sends neither
 	// this field nor the next five.
 	Unsure bool `json:"unsure,omitempty"`
-	// Blocked is set if the server does not even respond to health checks. One that is known to
-	// recover from that is not Stalled.
+	// Blocked is set if the server does not even respond to health checks. It need not be Stalled:
+	// a new server gets more time, and so does one that has recovered from a stall.
 	Blocked bool `json:"blocked,omitempty"`
 	// Causes are the requests that may have caused the stall.
 	Causes Causes `json:"causes,omitempty"`

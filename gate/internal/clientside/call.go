@@ -72,6 +72,8 @@ type call struct {
 
 	// suspected is set while the request is not raced, because it may have stalled its server.
 	suspected atomic.Bool
+	// awaitsProbe is set while its stream waits to learn what the next server can continue.
+	awaitsProbe atomic.Bool
 
 	// parent is nil unless this call belongs to a second attempt. It is then the client's call.
 	parent *call

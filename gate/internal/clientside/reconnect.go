@@ -257,7 +257,9 @@ func (r *resumable) prepare(dest target, req *http.Request) *protocol.Failure {
 
 	// Find out what this server can continue. Without probe fields, that does not matter.
 	if fields := r.splicer.ProbeFields(); fields != "" && r.splicer.Delivered() {
+		call.awaitsProbe.Store(true)
 		support, err := gate.probePrefill(call, dest, req, fields).wait(ctx)
+		call.awaitsProbe.Store(false)
 		if err != nil {
 			return unavailable("cannot verify that the next model server continues responses: " + err.Error())
 		}

@@ -199,29 +199,15 @@ func TestStall_ASecondAttemptAtAServerWithoutCounters(t *testing.T) {
 }
 
 // A server that has not worked yet, or is known to recover, is blocked without being stalled.
-func TestStall_AContinuationAtABlockedServer(t *testing.T) {
-	var (
-		unresponsive = &gate.InstanceStatus{Suspicion: evidence.Suspicion{Unresponsive: 3 * time.Second}}
-		works        = scriptedAttempt{}
-		crashes      = scriptedAttempt{crashes: true}
-		diesEarly    = scriptedAttempt{reads: time.Second, status: &gate.InstanceStatus{}, diesEarly: true}
-		blocks       = scriptedAttempt{reads: 20 * time.Second, status: unresponsive, blocks: true}
-		reads        = scriptedAttempt{reads: 20 * time.Second, status: &gate.InstanceStatus{}, blocks: true}
-	)
-	for name, script := range map[string][]scriptedAttempt{
-		"it leaves":                            {crashes, blocks, works},
-		"only once":                            {crashes, blocks, blocks},
-		"not if the server responds to probes": {crashes, reads},
-		"not before its first word":            {diesEarly, blocks},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				pool := &scriptedPool{script: script}
-				streamWords(t, pool.start(t))
-				if attempts := int(pool.attempts.Load()); attempts != len(script) {
-					t.Errorf("%d attempts, want %d", attempts, len(script))
-				}
-			})
-		})
-	}
+func TestStall_AContinuationMayBeWhatBlocksItsServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		unresponsive := &gate.InstanceStatus{Suspicion: evidence.Suspicion{Unresponsive: 3 * time.Second}}
+		pool := &scriptedPool{script: []scriptedAttempt{
+			{crashes: true},
+			{reads: 20 * time.Second, status: unresponsive, blocks: true},
+		}}
+		if words := streamWords(t, pool.start(t)); words != 2 || pool.attempts.Load() != 2 {
+			t.Errorf("%d words in %d attempts, want 2 in 2", words, pool.attempts.Load())
+		}
+	})
 }

@@ -101,25 +101,18 @@ func (g *Gate) raceSilentStreams(pool *pool, node string, running []*exchange.At
 	})
 }
 
-// leaveBlocked moves the streams that a blocked server has not begun to continue. The server may only
-// be busy, but their clients are in the middle of a response.
+// leaveBlocked moves the streams that wait to learn what a blocked server can continue. The server
+// may only be busy, but not with their prompts, so they lose nothing.
 func (p *pool) leaveBlocked(running []*exchange.Attempt, now time.Time, blocked balance.Report) {
 	others := only(p.servers(), func(s balance.Server) bool { return !s.Blocked && p.isWorking(s) })
-	terms := raceTerms{mayWait: true, unsure: true, canContinue: p.canContinue(blocked, others)}
+	terms := raceTerms{mayWait: true, canContinue: p.canContinue(blocked, others)}
 	for _, attempt := range running {
 		call := callOf(attempt.Request)
 		waits := attempt.Kind() == attempts.Balanced && attempt.Waited(now, balance.StallTime)
-		if call != nil && waits && call.hasDelivered() {
+		if call != nil && waits && call.awaitsProbe.Load() {
 			call.escape(attempt, exchange.ErrStalled, terms)
 		}
 	}
-}
-
-// hasDelivered reports whether the request is a stream whose client has had output.
-func (c *call) hasDelivered() bool {
-	stream, unlock := c.lockWithStream()
-	defer unlock()
-	return stream != nil && stream.splicer.Delivered()
 }
 
 // raceQueuedStream starts a second attempt for a displaced stream that waits at a server with a queue,
