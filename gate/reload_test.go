@@ -10,6 +10,7 @@ import (
 	"reflect"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -17,6 +18,7 @@ import (
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/internal/gatetest"
 	"github.com/hastate/hastate/gate/internal/protocol"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // addReloadable starts a node whose gate has a Reloader.
@@ -110,6 +112,60 @@ func TestQuiesce_SparesWhatCannotBeSentAgain(t *testing.T) {
 				})
 			})
 		}
+	}
+}
+
+func TestQuiesce_TheOnlyServerDoesNotWaitForWhatItKeeps(t *testing.T) {
+	const work = 5 * time.Second
+	alone := []string{"n1"}
+	for name, c := range map[string]struct {
+		members    []string
+		kind, body string
+		waits      bool
+	}{
+		"a request that is kept":            {alone, "vllm", "{}", false},
+		"a stream":                          {alone, "vllm", `{"stream":true}`, true},
+		"a server that shows no queue":      {alone, "openai", "{}", true},
+		"another server takes new requests": {[]string{"n1", "n2"}, "vllm", "{}", true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var runs atomic.Int32
+				server := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+					if r.URL.Path == gatetest.ChatPath {
+						runs.Add(1)
+						wait.Elapse(work)
+					}
+				})
+				w := gatetest.NewWorld(t)
+				n, reloader := addReloadable(w, "n1", server, func(cfg *gate.Config) {
+					cfg.Balance = gate.BalanceSpill
+					cfg.Members = func(string) []string { return c.members }
+					cfg.Instances[0].Kind = c.kind
+					cfg.Instances[0].SurvivesDemotion = true
+					cfg.Instances[0].Status = func() gate.InstanceStatus {
+						return gate.InstanceStatus{Model: "v1", Steps: 7, Running: 1}
+					}
+				})
+				w.Serve(n, 7)
+
+				var client sync.WaitGroup
+				defer client.Wait()
+				client.Go(func() {
+					res, text, err := gatetest.TryAsk(t, n, "POST", gatetest.ChatPath, c.body)
+					if err != nil || res.StatusCode != http.StatusOK || runs.Load() != 1 {
+						t.Errorf("after %d runs, the client got %v: %s", runs.Load(), err, text)
+					}
+				})
+				wait.Elapse(time.Second)
+
+				began := time.Now()
+				err := reloader.Quiesce(t.Context(), func(string) time.Duration { return 2 * work }, false)
+				if took := time.Since(began); err != nil || (took > time.Second) != c.waits {
+					t.Errorf("Quiesce returned %v after %v", err, took)
+				}
+			})
+		})
 	}
 }
 

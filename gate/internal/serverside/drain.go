@@ -16,7 +16,6 @@ import (
 	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/internal/upstream"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/servers"
 )
 
 // lastMove is how long before the drain timeout streams move in any case.
@@ -186,55 +185,4 @@ func (s *Server) Vacate(ctx context.Context, grace time.Duration, hurry func() b
 		}
 		timeout = time.Second
 	}
-}
-
-// Quiesce keeps all new requests from the servers until restore is called, and drains them. It
-// returns as stuck how many requests a reload would still cut. timeout returns a group's drain
-// timeout.
-func (g *Gate) Quiesce(ctx context.Context, timeout func(group string) time.Duration) (stuck int64, restore func()) {
-	var drains sync.WaitGroup
-	var wouldCut atomic.Int64
-	g.quiesced.Store(true)
-	for group, server := range g.servers {
-		server.slots.withdrawn.Add(1)
-		drains.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, timeout(group))
-			defer cancel()
-
-			// A timeout needs no handling, because the dry run counts what is left.
-			_ = server.Drain(ctx)
-			_ = server.awaitBalanced(ctx)
-			actions := server.Raise(exchange.Event{Event: attempts.Reloading, DryRun: true})
-			wouldCut.Add(int64(actions[attempts.Cut]))
-		})
-	}
-	drains.Wait()
-	return wouldCut.Load(), g.endQuiesce
-}
-
-// KeepUnstreamed lets the balanced requests that are not streamed outlive a reload. On another
-// server they would have to start over. If the reload restarts their server, they still can.
-func (g *Gate) KeepUnstreamed() {
-	for _, server := range g.servers {
-		// The next process will not know of these requests. So the server must show them in its
-		// counters, and queue what it gets on top of them.
-		showsItsQueue := servers.Of(server.Kind).Capacity.LoadPath != "" && server.status().Steps > 0
-		if !server.SurvivesDemotion || !showsItsQueue {
-			continue
-		}
-		for _, attempt := range server.runningAttempts() {
-			if attempt.Kind() == attempts.Balanced && !attempt.Request.Info.Streams {
-				g.cfg.Attempts.Detach(attempt)
-			}
-		}
-	}
-}
-
-// endQuiesce returns the servers to service, and wakes the held requests.
-func (g *Gate) endQuiesce() {
-	for _, server := range g.servers {
-		server.slots.withdrawn.Add(-1)
-	}
-	g.quiesced.Store(false)
-	g.cfg.Cluster.Notify()
 }

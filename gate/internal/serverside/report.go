@@ -56,7 +56,13 @@ func (s *Server) Report() balance.Report {
 	report.Shared = s.slots.senders.Besides(exchange.LocalGate, now)
 	knowsPriorities := servers.Of(s.Kind).Priority.Header != ""
 	report.Yields = knowsPriorities && s.slots.yields && report.Running > 0
-	report.Unlimited = min(s.slots.unlimited, report.Running) + s.observeInherited(now, status, &report)
+
+	// The models of requests from before a reload are not known, so they may be waiting for an adapter.
+	s.slots.inherited.observe(status, report.Running)
+	if s.slots.inherited.queued > 0 && report.ListsSeveral() {
+		s.slots.lastMixed = now
+	}
+	report.Unlimited = min(s.slots.unlimited, report.Running) + s.slots.inherited.atMost
 	s.adjustWindow(&report, now)
 	return report
 }

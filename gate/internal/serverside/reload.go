@@ -1,0 +1,93 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package serverside
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hastate/hastate/gate/internal/attempts"
+	"github.com/hastate/hastate/gate/internal/exchange"
+	"github.com/hastate/hastate/gate/internal/protocol"
+	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/servers"
+)
+
+// Quiesce keeps all new requests from the servers until restore is called, and drains them. It
+// returns as stuck how many requests a reload would still cut. timeout returns a group's drain
+// timeout.
+func (g *Gate) Quiesce(ctx context.Context, timeout func(group string) time.Duration) (stuck int64, restore func()) {
+	var drains sync.WaitGroup
+	var wouldCut atomic.Int64
+	g.quiesced.Store(true)
+	for group, server := range g.servers {
+		server.slots.withdrawn.Add(1)
+		drains.Go(func() {
+			ctx, cancel := context.WithTimeout(ctx, timeout(group))
+			defer cancel()
+
+			// A timeout needs no handling, because the dry run counts what is left.
+			_ = server.Drain(ctx)
+			_ = server.awaitHandover(ctx)
+			wouldCut.Add(int64(server.cutByReload()))
+		})
+	}
+	drains.Wait()
+	return wouldCut.Load(), g.endQuiesce
+}
+
+// awaitHandover waits for the server's balanced attempts, because the reload may restart it. If it is
+// the only server, new requests are held meanwhile. Then it waits only for those that would not
+// survive.
+func (s *Server) awaitHandover(ctx context.Context) error {
+	cfg := s.gate.cfg
+	isOther := func(node string) bool { return node != cfg.Node }
+	if slices.ContainsFunc(cfg.Cluster.Members(s.Group), isOther) {
+		return s.awaitBalanced(ctx)
+	}
+
+	mustEnd := func(attempt *exchange.Attempt) bool {
+		return attempt.Kind() == attempts.Balanced && !s.outlivesReload(attempt)
+	}
+	return retry.Poll(ctx, protocol.MovePoll, func() bool {
+		return !slices.ContainsFunc(s.runningAttempts(), mustEnd) && s.cutByReload() == 0
+	})
+}
+
+// cutByReload counts the attempts whose clients a reload could give an error.
+func (s *Server) cutByReload() int {
+	return s.Raise(exchange.Event{Event: attempts.Reloading, DryRun: true})[attempts.Cut]
+}
+
+// outlivesReload reports whether KeepUnstreamed keeps an attempt.
+func (s *Server) outlivesReload(attempt *exchange.Attempt) bool {
+	// The next process will not know of it. So the server must show it in its counters, and queue what
+	// it gets on top of it.
+	showsItsQueue := servers.Of(s.Kind).Capacity.LoadPath != "" && s.status().Steps > 0
+	isUnstreamed := attempt.Kind() == attempts.Balanced && !attempt.Request.Info.Streams
+	return isUnstreamed && s.SurvivesDemotion && showsItsQueue
+}
+
+// KeepUnstreamed lets the balanced requests that are not streamed outlive a reload. On another
+// server they would have to start over. If the reload restarts their server, they still can.
+func (g *Gate) KeepUnstreamed() {
+	for _, server := range g.servers {
+		for _, attempt := range server.runningAttempts() {
+			if server.outlivesReload(attempt) {
+				g.cfg.Attempts.Detach(attempt)
+			}
+		}
+	}
+}
+
+// endQuiesce returns the servers to service, and wakes the held requests.
+func (g *Gate) endQuiesce() {
+	for _, server := range g.servers {
+		server.slots.withdrawn.Add(-1)
+	}
+	g.quiesced.Store(false)
+	g.cfg.Cluster.Notify()
+}
