@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/hastate/hastate/gate/internal/attempts"
 	"github.com/hastate/hastate/gate/internal/buffer"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/protocol"
@@ -51,7 +52,8 @@ func (g *Gate) reachServer(call *call, out *http.Request) (*http.Response, error
 		}
 
 		g.noteFailure(call, dest, failure.Reason, failure.Started && ctx.Err() == nil)
-		if strings.Contains(failure.Reason, exchange.ErrYielded.Error()) {
+		yielded := strings.Contains(failure.Reason, exchange.ErrYielded.Error())
+		if yielded {
 			call.suspected.Store(false) // that server will not return, so there is none to wait for
 		}
 
@@ -65,7 +67,12 @@ func (g *Gate) reachServer(call *call, out *http.Request) (*http.Response, error
 		// ended by its client.
 		serverLost := failure.Started && !moved && !dest.isURL() && ctx.Err() == nil
 		mayRetry := !failure.Final
-		if mayRetry && serverLost {
+		switch {
+		case !mayRetry || !serverLost:
+		case yielded: // a spare has given up its GPUs, which is no crash
+			call.budget.Lose(attempts.Loss{})
+			mayRetry = call.allowance().MayRun(dest.balanced)
+		default:
 			mayRetry = g.recordLoss(call, failure.Cause, noNewOutput)
 		}
 
