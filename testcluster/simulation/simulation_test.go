@@ -130,6 +130,7 @@ func TestRareSeeds(t *testing.T) {
 		"a usage probe meets a burst of chats":                 410894,
 		"a request comes well before a freeze":                 431984,
 		"late headers end a race on a slow link":               450458,
+		"a poll with an old pass follows a reload":             471276,
 	} {
 		t.Run(name, func(t *testing.T) { simulate(t, seed) })
 	}

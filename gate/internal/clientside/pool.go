@@ -4,6 +4,7 @@ package clientside
 
 import (
 	"cmp"
+	"errors"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -16,6 +17,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/internal/routing"
 	"github.com/hastate/hastate/gate/internal/serverside"
+	"github.com/hastate/hastate/gate/internal/upstream"
 )
 
 const (
@@ -248,6 +250,11 @@ func (p *pool) mayHaveReturned(node string, epoch uint64) bool {
 // server would do better. So either the local server is among the others, or one of them, the
 // witness, must have answered its polls while the node did not.
 func (p *pool) confirmSilence(node string, others []balance.Server) bool {
+	// A gate that refuses an old pass has responded. After a reload, its requests keep running.
+	if errors.As(p.gates.PollError(node, p.group), new(upstream.PassError)) {
+		return false
+	}
+
 	// Prefer a witness on another host than the silent node.
 	witness := others[0].Node
 	for _, other := range others {

@@ -304,6 +304,9 @@ func (s *Set) Silent(node, group string, timeout time.Duration) bool {
 	return r.err != nil || r.pending(r.patience(timeout))
 }
 
+// PollError returns the error of a gate's last poll, or nil.
+func (s *Set) PollError(node, group string) error { return s.lastReport(node, group).err }
+
 // Polling reports whether a poll of a gate is in flight.
 func (s *Set) Polling(node, group string) bool { return s.lastReport(node, group).done != nil }
 

@@ -53,6 +53,11 @@ func (c Channel) ForAttempt(attempt *http.Request) Channel {
 	return c
 }
 
+// PassError is why another gate has refused this one's pass.
+type PassError string
+
+func (e PassError) Error() string { return string(e) }
+
 // Do returns the status and body of a response. An error of the connection is a *protocol.Failure.
 func (c Channel) Do(ctx context.Context, timeout time.Duration, method, path string, body []byte) (int, []byte, error) {
 	res, response, err := c.Send(ctx, timeout, method, path, body)
@@ -60,7 +65,11 @@ func (c Channel) Do(ctx context.Context, timeout time.Duration, method, path str
 		return 0, nil, err
 	}
 	if res.Header.Get(protocol.HeaderOutcome) != "" {
-		return 0, nil, errors.New(res.Header.Get(protocol.HeaderReason))
+		failure := protocol.ReadFailure(res.Header)
+		if failure.Refusal == protocol.RefusedPass {
+			return 0, nil, PassError(failure.Reason)
+		}
+		return 0, nil, errors.New(failure.Reason)
 	}
 	return res.StatusCode, response, err
 }
