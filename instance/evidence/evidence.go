@@ -46,7 +46,7 @@ type Work struct {
 	ShouldYield bool
 
 	// BadAnswers counts the server's latest answers that were all empty, one repeated token, or a
-	// server error.
+	// server error. Good answers to requests from before the first wrong text are ignored.
 	BadAnswers int
 	// LastFailed is set if the latest answer had status 500.
 	LastFailed bool

@@ -17,11 +17,15 @@ func TestRace_AStreamInTheQueueOfAServer(t *testing.T) {
 	var (
 		full    = &gate.InstanceStatus{Steps: 7, Running: 2, Queued: 1}
 		crashes = scriptedAttempt{crashes: true}
-		dies    = scriptedAttempt{reads: time.Second, status: &gate.InstanceStatus{Steps: 7, Running: 3}, diesEarly: true}
-		works   = scriptedAttempt{reads: time.Second}
-		queues  = scriptedAttempt{reads: 30 * time.Second, status: full}
-		stops   = scriptedAttempt{reads: 15 * time.Second, status: full, fallsSilent: true}
-		reads   = scriptedAttempt{reads: 30 * time.Second, status: &gate.InstanceStatus{Steps: 7, Running: 3}}
+		dies    = scriptedAttempt{
+			reads:     time.Second,
+			status:    &gate.InstanceStatus{Steps: 7, Running: 3},
+			diesEarly: true,
+		}
+		works  = scriptedAttempt{reads: time.Second}
+		queues = scriptedAttempt{reads: 30 * time.Second, status: full}
+		stops  = scriptedAttempt{reads: 15 * time.Second, status: full, fallsSilent: true}
+		reads  = scriptedAttempt{reads: 30 * time.Second, status: &gate.InstanceStatus{Steps: 7, Running: 3}}
 	)
 	type script = []scriptedAttempt
 	for name, c := range map[string]struct {

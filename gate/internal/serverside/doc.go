@@ -42,7 +42,7 @@
 //   - slots.go: the admission of balanced attempts
 //   - capacity.go, pace.go: what the gate asks a server, and what it measures
 //   - report.go: what other gates and status learn about a server
-//   - drain.go, app_drain.go: switchovers, withdrawals and reloads
+//   - drain.go, app_drain.go, reload.go, inherited.go: switchovers, withdrawals and reloads
 //   - pulse.go: what the health checks learn about its requests
 //   - stall.go: a server without output, and the requests that may be the cause
 //   - answers.go, error_rate.go, crashes.go: evidence that it answers wrongly, fails or has crashed
