@@ -549,6 +549,7 @@ func TestRareSeeds_Spares(t *testing.T) {
 		"a server blocks again after a long stall":       420175,
 		"a new spare is blocked when a race begins":      460190,
 		"a request waits at a server that returns 500":   460196,
+		"a long prompt returns to its lost host":         500052,
 	} {
 		t.Run(name, func(t *testing.T) { simulateSpares(t, seed) })
 	}

@@ -7,6 +7,8 @@ import "time"
 const (
 	// StallTime is how long requests may get nothing before they get second attempts.
 	StallTime = 5 * time.Second
+	// MinLongPrompt is the size in bytes from which a healthy engine may need seconds for a prompt.
+	MinLongPrompt = 16 << 10
 	// stallMemory is how long a server that has recovered from a stall by itself gets twice that
 	// stall's length instead.
 	stallMemory = 10 * time.Minute

@@ -152,7 +152,10 @@ func (c *call) isDisplacedStream() bool {
 	if c.stream == nil || !c.stream.active || c.attempt.Outputs() > 0 {
 		return false
 	}
-	return c.stream.splicer.Delivered() || c.allowance().HasLost()
+
+	// A long prompt that no server has answered may be running, and be the reason for the queue.
+	lostShortPrompt := c.allowance().HasLost() && c.Length < balance.MinLongPrompt
+	return c.stream.splicer.Delivered() || lostShortPrompt
 }
 
 // awaitSecondServer keeps a request from the last working server, if its own has failed while the

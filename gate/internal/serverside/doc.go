@@ -45,6 +45,7 @@
 //   - drain.go, app_drain.go, reload.go, inherited.go: switchovers, withdrawals and reloads
 //   - pulse.go: what the health checks learn about its requests
 //   - stall.go: a server without output, and the requests that may be the cause
-//   - answers.go, error_rate.go, crashes.go: evidence that it answers wrongly, fails or has crashed
+//   - answers.go, bad_answers.go: evidence that it answers wrongly
+//   - error_rate.go, crashes.go: evidence that it fails or has crashed
 //   - warm.go: warming a standby's prefix cache
 package serverside

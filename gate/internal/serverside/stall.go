@@ -30,8 +30,6 @@ const (
 	admissionTime = 50 * time.Millisecond
 	// minLargeRequest is the size in bytes up to which each request is ordinary.
 	minLargeRequest = 1 << 10
-	// minLongPrompt is the size in bytes from which a healthy engine may need seconds for a prompt.
-	minLongPrompt = 16 << 10
 )
 
 // causes are the requests that may have caused the current stall. None of them had any output when
@@ -272,7 +270,7 @@ func (s *Server) describeStall(report *balance.Report, status InstanceStatus, no
 	if found.large != nil && !s.isLarge(found.large) {
 		found.large = nil // another engine has answered a request of that size since
 	}
-	if found.large != nil && found.large.Request.Length >= minLongPrompt {
+	if found.large != nil && found.large.Request.Length >= balance.MinLongPrompt {
 		report.LongPrompt = report.LongPrompt.With(found.large.Request.ID)
 	}
 
