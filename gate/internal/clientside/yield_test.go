@@ -12,7 +12,7 @@ import (
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
-// A request that has crashed two servers has its last try, and is not moved anymore.
+// If yields counted as crashes, the request would have its last try after two, and keep its spare.
 func TestYield_DoesNotCountAsACrash(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		pool := &scriptedPool{}
