@@ -45,7 +45,7 @@ func (s *Services) drains(
 		// A node whose storage is down is unreachable for Raft, but still in contact, and can say
 		// why.
 		contact := time.Duration(m.GetLastContactMs()) * time.Millisecond
-		return m.GetNodeId() == s.cfg.NodeID || !m.GetReachable() && (contact == 0 || contact > s.cfg.Profile.Lease)
+		return m.GetNodeId() == s.cfg.NodeID || !m.GetReachable() && contact > s.cfg.Profile.Lease
 	})
 	answers := make([]*pb.DrainsResponse, len(others))
 	var asking sync.WaitGroup

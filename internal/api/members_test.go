@@ -50,6 +50,19 @@ func TestCluster_MissedByTheLeader(t *testing.T) {
 	}
 }
 
+// A node whose storage has failed is unreachable for Raft, but can still say why.
+func TestCluster_AsksAnUnreachableMemberThatIsInContact(t *testing.T) {
+	other, asked := newRig(t, "n3"), newRig(t, "n1")
+	asked.lock(func() { asked.conns["n3"] = other.conn })
+	for contactMillis, want := range map[uint64]bool{0: true, 1: true, 60_000: false} {
+		members := []*pb.Member{{NodeId: "n3", LastContactMs: contactMillis}}
+		_, responses, _ := asked.services.drains(t.Context(), members, &pb.DrainsRequest{})
+		if got := responses["n3"] != nil; got != want {
+			t.Errorf("%d ms after the last contact: asked %v, want %v", contactMillis, got, want)
+		}
+	}
+}
+
 // With lagging DNS another node responds at the leader's address, and may miss the leader.
 func TestCluster_LeaderDoesNotMissItself(t *testing.T) {
 	other, asked := newRig(t, "n3"), newRig(t, "n2")
