@@ -155,6 +155,8 @@ func TestQuiesce_TheOnlyServerDoesNotWaitForWhatItKeeps(t *testing.T) {
 					res, text, err := gatetest.TryAsk(t, n, "POST", gatetest.ChatPath, c.body)
 					if err != nil || res.StatusCode != http.StatusOK || runs.Load() != 1 {
 						t.Errorf("after %d runs, the client got %v: %s", runs.Load(), err, text)
+					} else if server := res.Header.Get(protocol.HeaderServer); server != "n1" {
+						t.Errorf("the response names the server %q", server)
 					}
 				})
 				wait.Elapse(time.Second)

@@ -244,6 +244,9 @@ func TestReload_UnstreamedRequestsDoNotStartOver(t *testing.T) {
 			return
 		}
 		defer res.Body.Close()
+		if text, err := io.ReadAll(res.Body); err != nil || res.StatusCode != http.StatusOK {
+			t.Errorf("the client got %s, %v: %s", res.Status, err, text)
+		}
 		servedBy = res.Header.Get("X-HA-Server")
 	})
 

@@ -33,7 +33,8 @@ type Attempt[R any] struct {
 	// Failover belongs to the gate's watcher.
 	Failover Failover
 
-	kind atomic.Uint32
+	kind    atomic.Uint32
+	beganAs Kind
 	// waitingSince is in Unix nanoseconds, or 0.
 	waitingSince atomic.Int64
 	// outputs counts the parts of the response that had output of the model.
@@ -59,6 +60,7 @@ type Failover struct {
 // Start returns the context of the attempt.
 func (a *Attempt[R]) Start(ctx context.Context, kind Kind) context.Context {
 	a.kind.Store(uint32(kind))
+	a.beganAs = kind
 	a.began = time.Now()
 	ctx, a.cancel = context.WithCancelCause(ctx)
 	return ctx
@@ -75,6 +77,9 @@ func (a *Attempt[R]) Outputs() uint64 { return a.outputs.Load() }
 
 // Kind changes only by Table.Detach.
 func (a *Attempt[R]) Kind() Kind { return Kind(a.kind.Load()) }
+
+// BeganAs is the kind that Start was called with.
+func (a *Attempt[R]) BeganAs() Kind { return a.beganAs }
 
 // Cancel ends the attempt's context. It reports false if the attempt has already ended.
 func (a *Attempt[R]) Cancel(cause error) bool {

@@ -62,7 +62,7 @@ func (e *Exchange) Accept(ctx context.Context, attempt *Attempt, node string, re
 	}
 	if attempt.Epoch != 0 {
 		res.Header.Set(protocol.HeaderEpoch, strconv.FormatUint(attempt.Epoch, 10))
-	} else if attempt.Kind() == attempts.Balanced {
+	} else if attempt.BeganAs() == attempts.Balanced {
 		res.Header.Set(protocol.HeaderServer, node)
 	}
 
