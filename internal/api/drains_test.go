@@ -22,7 +22,11 @@ import (
 func TestCluster_StatusDrains(t *testing.T) {
 	asked, beside, away := newRig(t, "n1"), newRig(t, "n2"), newRig(t, "n3")
 	asked.lock(func() {
-		asked.members = []*pb.Member{{NodeId: "n1", Reachable: true}, {NodeId: "n2", Reachable: true}, {NodeId: "n3"}}
+		asked.members = []*pb.Member{
+			{NodeId: "n1", Reachable: true},
+			{NodeId: "n2", Reachable: true},
+			{NodeId: "n3", LastContactMs: 60_000},
+		}
 		asked.conns = map[raft.ServerID]*grpc.ClientConn{"n2": beside.conn, "n3": away.conn}
 		asked.draining = []*pb.Drain{{Group: "b", NodeId: "n1"}}
 	})
