@@ -18,6 +18,7 @@ import (
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/internal/gatetest"
 	"github.com/hastate/hastate/gate/internal/protocol"
+	"github.com/hastate/hastate/internal/process/serverkept"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
@@ -121,12 +122,14 @@ func TestQuiesce_TheOnlyServerDoesNotWaitForWhatItKeeps(t *testing.T) {
 	for name, c := range map[string]struct {
 		members    []string
 		kind, body string
+		restarts   bool
 		waits      bool
 	}{
-		"a request that is kept":            {alone, "vllm", "{}", false},
-		"a stream":                          {alone, "vllm", `{"stream":true}`, true},
-		"a server that shows no queue":      {alone, "openai", "{}", true},
-		"another server takes new requests": {[]string{"n1", "n2"}, "vllm", "{}", true},
+		"a request that is kept":            {alone, "vllm", "{}", false, false},
+		"a server that restarts":            {alone, "vllm", "{}", true, true},
+		"a stream":                          {alone, "vllm", `{"stream":true}`, false, true},
+		"a server that shows no queue":      {alone, "openai", "{}", false, true},
+		"another server takes new requests": {[]string{"n1", "n2"}, "vllm", "{}", false, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -161,8 +164,12 @@ func TestQuiesce_TheOnlyServerDoesNotWaitForWhatItKeeps(t *testing.T) {
 				})
 				wait.Elapse(time.Second)
 
+				ctx := t.Context()
+				if !c.restarts {
+					ctx = serverkept.With(ctx)
+				}
 				began := time.Now()
-				err := reloader.Quiesce(t.Context(), func(string) time.Duration { return 2 * work }, false)
+				err := reloader.Quiesce(ctx, func(string) time.Duration { return 2 * work }, false)
 				if took := time.Since(began); err != nil || (took > time.Second) != c.waits {
 					t.Errorf("Quiesce returned %v after %v", err, took)
 				}

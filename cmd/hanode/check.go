@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/hastate/hastate/internal/hanode/config"
+	"github.com/hastate/hastate/internal/hanode/reloader"
 )
 
 func newConfigCheckCommand() *cobra.Command {
@@ -66,11 +67,29 @@ Exit code 0 means valid (warnings go to standard error), 2 means invalid.`,
 
 // checkOptions runs the validation of runNode without its side effects.
 func checkOptions(ctx context.Context, o config.Options, stderr io.Writer) error {
+	_, err := checkedServer(ctx, o, stderr)
+	return err
+}
+
+// checkReload tells the previous process whether this one could take over.
+func checkReload(ctx context.Context, o config.Options, r *reloader.Reloader) error {
+	server, err := checkedServer(ctx, o, io.Discard)
+	if err != nil {
+		return err
+	}
+	if server == nil {
+		return r.Check(o, nil, false)
+	}
+	return r.Check(o, server.Child, server.gateFenced)
+}
+
+// checkedServer is checkOptions. It also returns the server that the node would start, or nil.
+func checkedServer(ctx context.Context, o config.Options, stderr io.Writer) (*server, error) {
 	childLog := o.Child.Log
 	o.Child.Log = "" // newServer would create the file
 	cfg, server, err := prepare(o, stderr)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	var errs []error
 	if server != nil {
@@ -92,7 +111,7 @@ func checkOptions(ctx context.Context, o config.Options, stderr io.Writer) error
 	}
 	traces, err := openTraces(ctx, &cfg) // an exporter connects only to send spans
 	traces.close()
-	return errors.Join(append(errs, err)...)
+	return server, errors.Join(append(errs, err)...)
 }
 
 // checkWritable reports whether the child's log file could be opened for appending.

@@ -149,10 +149,7 @@ func runNode(ctx context.Context, o config.Options, stdout, stderr io.Writer) er
 	r := reloader.FromContext(ctx)
 	defer r.Close()
 	if r.CheckOnly() {
-		if err := checkOptions(ctx, o, io.Discard); err != nil {
-			return err
-		}
-		return r.Check(o)
+		return checkReload(ctx, o, r)
 	}
 	cfg, server, err := prepare(o, stderr)
 	if err != nil {

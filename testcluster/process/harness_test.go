@@ -182,6 +182,8 @@ type cluster struct {
 
 // options of newCluster.
 type options struct {
+	// size is the number of nodes; 0: three.
+	size int
 	// models: with a model server beside each node.
 	models bool
 	// nodeArgs are more arguments of a node, by its id; may be nil.
@@ -198,11 +200,11 @@ type options struct {
 	program string
 }
 
-// newCluster starts three nodes and waits until they have a leader, and, with
+// newCluster starts the nodes and waits until they have a leader, and, with
 // models, until all of them are ready and one is primary.
 func newCluster(t *testing.T, o options) *cluster {
 	t.Helper()
-	const size = 3
+	size := cmp.Or(o.size, 3)
 	c := &cluster{t: t, owner: t, profile: cmp.Or(o.profile, "lan"), expect: size}
 	at := addresses(t, 4*size)
 	for i := range size {

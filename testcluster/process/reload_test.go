@@ -33,6 +33,10 @@ func startReloadable(t *testing.T, settings string) reloadable {
 }
 
 func startReloadableOn(t *testing.T, binary, settings string) reloadable {
+	return startReloadableNodes(t, 3, binary, settings)
+}
+
+func startReloadableNodes(t *testing.T, size int, binary, settings string) reloadable {
 	r := reloadable{dir: t.TempDir(), fenced: fenced{&realServers{
 		sign: "HASTATE_SERVER", parts: []string{"-dialect"}, path: "/v1/completions", read: readLlama,
 		gates: map[string]string{}, apis: map[string]string{},
@@ -46,8 +50,9 @@ func startReloadableOn(t *testing.T, binary, settings string) reloadable {
 		},
 	}}}
 	r.install(t, binary)
+	program := filepath.Join(r.dir, "hanode")
 	r.servers = &servers{
-		cluster: newCluster(t, options{program: filepath.Join(r.dir, "hanode"), nodeArgs: func(id string) []string {
+		cluster: newCluster(t, options{size: size, program: program, nodeArgs: func(id string) []string {
 			at := addresses(t, 2)
 			r.gates[id], r.apis[id] = at[0], at[1]
 			config := r.write(

@@ -18,6 +18,7 @@ import (
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/sockets"
+	"github.com/hastate/hastate/internal/process/serverkept"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -357,7 +358,7 @@ func (c *cluster) withdraw(server int) (restore func()) {
 func (c *cluster) reload(server int) {
 	n := c.nodes[server]
 	old := get(c, &n.reloader)
-	if old.Quiesce(c.ctx, func(string) time.Duration { return drainTimeout }, false) != nil {
+	if old.Quiesce(serverkept.With(c.ctx), func(string) time.Duration { return drainTimeout }, false) != nil {
 		return
 	}
 	oldGate := get(c, &n.gate)

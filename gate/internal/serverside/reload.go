@@ -13,6 +13,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/process/serverkept"
 	"github.com/hastate/hastate/internal/servers"
 )
 
@@ -39,13 +40,12 @@ func (g *Gate) Quiesce(ctx context.Context, timeout func(group string) time.Dura
 	return wouldCut.Load(), g.endQuiesce
 }
 
-// awaitHandover waits for the server's balanced attempts, because the reload may restart it. If it is
-// the only server, new requests are held meanwhile. Then it waits only for those that would not
-// survive.
+// awaitHandover waits for the server's balanced attempts. If it is the only server, new requests are
+// held meanwhile. So if it keeps running, only the attempts that would not survive are waited for.
 func (s *Server) awaitHandover(ctx context.Context) error {
 	cfg := s.gate.cfg
 	isOther := func(node string) bool { return node != cfg.Node }
-	if slices.ContainsFunc(cfg.Cluster.Members(s.Group), isOther) {
+	if !serverkept.In(ctx) || slices.ContainsFunc(cfg.Cluster.Members(s.Group), isOther) {
 		return s.awaitBalanced(ctx)
 	}
 

@@ -42,6 +42,7 @@ import (
 	"github.com/hastate/hastate/internal/process/priority"
 	"github.com/hastate/hastate/internal/process/reaper"
 	"github.com/hastate/hastate/internal/process/reload"
+	"github.com/hastate/hastate/internal/process/serverkept"
 	"github.com/hastate/hastate/node"
 )
 
@@ -94,6 +95,8 @@ type Reloader struct {
 	Environ []string
 	// server is nil unless this node starts its model server.
 	server *child.Child
+	// identity is the serverIdentity of this process.
+	identity string
 	// accepted is the reload in progress.
 	accepted reloadRequest
 	// released is the model server that keeps running for the next process, or nil.
@@ -157,8 +160,9 @@ func (r *Reloader) Bind(name, address string) (net.Listener, error) {
 	return r.Listen(name+" "+address, "tcp", address)
 }
 
-// Check reports whether this process could take over with the valid options o.
-func (r *Reloader) Check(o config.Options) error {
+// Check reports whether this process could take over with the valid options o. s and gateFenced are
+// what it would pass to Adopt.
+func (r *Reloader) Check(o config.Options, s *child.Child, gateFenced bool) error {
 	if o.NodeID != r.previous.NodeID || filepath.Clean(o.DataDir) != filepath.Clean(r.previous.DataDir) {
 		return errors.New("a change of node_id or data_dir needs a restart")
 	}
@@ -175,14 +179,27 @@ func (r *Reloader) Check(o config.Options) error {
 			return fmt.Errorf("%w: choose another address, or restart the node if it uses that port itself", err)
 		}
 	}
-	r.Report("")
+	r.Reply(serverIdentity(s, gateFenced))
 	return nil
+}
+
+// serverIdentity is equal in two processes if a reload from one to the other keeps the model server
+// running. It is "" for a server that every reload restarts.
+func serverIdentity(s *child.Child, gateFenced bool) string {
+	switch {
+	case s == nil:
+		return "not started by the node"
+	case gateFenced:
+		return s.StartDigest()
+	}
+	return ""
 }
 
 // Adopt takes over the previous process's model server, and lets that process retire. s is nil
 // unless this node starts its server. Only a gateFenced one can keep running.
 func (r *Reloader) Adopt(s *child.Child, gateFenced bool) (err error) {
 	r.server = s
+	r.identity = serverIdentity(s, gateFenced)
 	if s != nil {
 		s.AdoptSpareState(r.previous.Spare)
 	}
@@ -306,15 +323,21 @@ func (r *Reloader) refuse(req reloadRequest, err error) {
 
 // prepare does the part of a reload that can be undone.
 func (r *Reloader) prepare(ctx context.Context, n *node.Node, req reloadRequest) error {
-	checker, err := r.start(ctx, req, true)
+	var nextIdentity string
+	checker, err := r.start(ctx, req, &nextIdentity)
 	if err != nil {
 		return err
 	}
 	reload.Kill(checker)
+	if r.identity != "" && nextIdentity == r.identity {
+		ctx = serverkept.With(ctx)
+	}
 	return n.PrepareReload(ctx, req.Force)
 }
 
-func (r *Reloader) start(ctx context.Context, req reloadRequest, checkOnly bool) (*os.Process, error) {
+// start starts the next process. With a checkReply to fill in, that process only calls Check.
+func (r *Reloader) start(ctx context.Context, req reloadRequest, checkReply *string) (*os.Process, error) {
+	checkOnly := checkReply != nil
 	h := handover{
 		CheckOnly: checkOnly,
 		NodeID:    r.options.NodeID,
@@ -339,7 +362,7 @@ func (r *Reloader) start(ctx context.Context, req reloadRequest, checkOnly bool)
 	if req.Env == nil && !req.unchanged {
 		req.Env = r.Environ
 	}
-	return r.Start(ctx, path, req.Env, h)
+	return r.Start(ctx, path, req.Env, h, checkReply)
 }
 
 // Release keeps a model server running for the next process.
@@ -358,10 +381,10 @@ func (r *Reloader) Replace(ctx context.Context, n *node.Node) error {
 	if err != nil {
 		r.log.Warn("error while closing the node for a reload", "error", err)
 	}
-	next, err := r.start(ctx, r.accepted, false)
+	next, err := r.start(ctx, r.accepted, nil)
 	failure := err
 	if err != nil && ctx.Err() == nil {
-		next, err = r.start(ctx, reloadRequest{unchanged: true}, false)
+		next, err = r.start(ctx, reloadRequest{unchanged: true}, nil)
 	}
 	r.Close()
 	drain := func(timeout time.Duration) {

@@ -29,7 +29,7 @@ func (c *Child) AdoptSpareState(state *SpareState) { c.spareState.Store(state) }
 
 // KeepSpareMemory stores JSON for SpareMemory in the next process.
 func (a *attached) KeepSpareMemory(memory []byte) {
-	a.child.spareState.Store(&SpareState{Server: a.child.startDigest(), Memory: memory})
+	a.child.spareState.Store(&SpareState{Server: a.child.StartDigest(), Memory: memory})
 }
 
 // SpareMemory returns what the previous process has kept, or nil. sameServer is set if that process
@@ -39,11 +39,11 @@ func (a *attached) SpareMemory() (memory []byte, sameServer bool) {
 	if state == nil {
 		return nil, false
 	}
-	return state.Memory, state.Server == a.child.startDigest()
+	return state.Memory, state.Server == a.child.StartDigest()
 }
 
-// startDigest identifies the server's command, environment, GPUs and standby mode.
-func (c *Child) startDigest() string {
+// StartDigest identifies the server's command, environment, GPUs and standby mode.
+func (c *Child) StartDigest() string {
 	environ := slices.DeleteFunc(os.Environ(), notForServer.MatchString)
 	slices.Sort(environ)
 	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q %t", c.cfg.Command, environ, c.cfg.SpareGPUs, c.cfg.Cold))

@@ -168,9 +168,17 @@ func (p *Process) TakeOver() {
 
 // Report ends the previous process's Start, with an error unless failure is empty. Only the first
 // call counts.
-func (p *Process) Report(failure string) {
+func (p *Process) Report(failure string) { p.report(failure, "") }
+
+// Reply is a successful Report, with a text for Start to return.
+func (p *Process) Reply(reply string) { p.report("", reply) }
+
+// report sends two JSON values. Releases up to 0.5.0 send and read only the first.
+func (p *Process) report(failure, reply string) {
 	if !p.IsFirst() {
-		_ = json.NewEncoder(p.previous).Encode(failure)
+		encoder := json.NewEncoder(p.previous)
+		_ = encoder.Encode(failure)
+		_ = encoder.Encode(reply)
 		_ = p.previous.Close()
 	}
 }
@@ -186,8 +194,15 @@ func (p *Process) Current() int {
 }
 
 // Start runs path with this program's arguments and the kept files, and waits for its Report.
-// After an error the new process is gone.
-func (p *Process) Start(ctx context.Context, path string, env []string, state any) (next *os.Process, err error) {
+// After an error the new process is gone. Unless reply is nil, it also waits for the process's Reply
+// or its exit.
+func (p *Process) Start(
+	ctx context.Context,
+	path string,
+	env []string,
+	state any,
+	reply *string,
+) (next *os.Process, err error) {
 	// In our process group, it would get a Ctrl-C twice.
 	args := os.Args
 	sys := &syscall.SysProcAttr{Setpgid: true, Cloneflags: unix.CLONE_PARENT}
@@ -218,9 +233,13 @@ func (p *Process) Start(ctx context.Context, path string, env []string, state an
 	}
 	defer context.AfterFunc(ctx, func() { _ = link.Close() })()
 	var failure string
-	err = errors.Join(json.NewEncoder(link).Encode(m), json.NewDecoder(link).Decode(&failure))
+	decoder := json.NewDecoder(link)
+	err = errors.Join(json.NewEncoder(link).Encode(m), decoder.Decode(&failure))
 	switch {
 	case err == nil && failure == "":
+		if reply != nil {
+			_ = decoder.Decode(reply) // an older release has none
+		}
 		return next, nil
 	case err == nil:
 		err = errors.New(failure)

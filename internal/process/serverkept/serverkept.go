@@ -1,0 +1,15 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package serverkept tells a gate that a reload will leave the node's model servers running. It
+// uses the reload's context, because the calls in between are public API, and only hanode knows.
+package serverkept
+
+import "context"
+
+type key struct{}
+
+// With returns the context of a reload that keeps the servers.
+func With(ctx context.Context) context.Context { return context.WithValue(ctx, key{}, true) }
+
+// In reports whether ctx comes from With. Otherwise the reload may restart a server.
+func In(ctx context.Context) bool { return ctx.Value(key{}) != nil }
