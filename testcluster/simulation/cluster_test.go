@@ -8,6 +8,8 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -19,6 +21,7 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/process/serverkept"
+	"github.com/hastate/hastate/internal/process/sharedcount"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -54,6 +57,8 @@ type cluster struct {
 }
 
 type node struct {
+	// countsFile is shared by its gates, as by the processes of a real node.
+	countsFile string
 	*cluster
 	name string
 	// server is the index of its engine, or -1.
@@ -109,6 +114,10 @@ func openCluster(r *run, keysFile string) *cluster {
 		must(err)
 		n.name, c.nodes = memberName(n.server), append(c.nodes, n)
 		c.byName[n.name] = n
+		counts, err := os.CreateTemp(filepath.Dir(keysFile), "counts")
+		must(err)
+		must(counts.Close())
+		n.countsFile = counts.Name()
 	}
 	c.addSpares()
 	for _, n := range c.nodes {
@@ -199,7 +208,12 @@ func (n *node) startGate() {
 	must(err)
 	reloader, port := gate.NewReloader(g), newSharedPort(n.listener.Addr())
 	c.update(func() { n.gate, n.reloader, n.port = g, reloader, port })
-	c.tasks.Go(func() { must(g.Run(c.ctx, port)) })
+	counts, err := sharedcount.Open(n.countsFile)
+	must(err)
+	c.tasks.Go(func() {
+		must(g.Run(sharedcount.NewContext(c.ctx, counts), port))
+		must(counts.Close())
+	})
 }
 
 // accept passes each connection to the node's newest gate.

@@ -32,7 +32,7 @@ func (p *Policy) Allows(group string) bool {
 // withOptions splits a line into an entry and the options that follow it, before any comment.
 var withOptions = regexp.MustCompile(`^([^#]*?[^\s:=#](?:\s*[:=]\s*|\s+)[^\s:=]\S*)((?:\s+[a-z]+=\S*)+)(?:\s+#.*)?$`)
 
-func parsePolicy(options string) (*Policy, error) {
+func parsePolicy(keyName, options string) (*Policy, error) {
 	p := &Policy{options: options}
 	limits := clientlimit.Config{}
 	seen := map[string]bool{}
@@ -62,7 +62,7 @@ func parsePolicy(options string) (*Policy, error) {
 		return p, nil
 	}
 	var err error
-	p.Limits, err = clientlimit.NewShared(limits)
+	p.Limits, err = clientlimit.NewShared(keyName+" "+options, limits) // other options start a new count
 	return p, err
 }
 
@@ -73,7 +73,7 @@ func (f *File) policiesOf(lines []line) (map[string]*Policy, error) {
 		if l.options == "" {
 			continue
 		}
-		p, err := parsePolicy(l.options)
+		p, err := parsePolicy(l.name, l.options)
 		if other := policies[l.name]; err == nil && other != nil && other.options != l.options {
 			err = errors.New("an earlier line gives this name other options")
 		}
@@ -114,7 +114,7 @@ func (p *Policies) SetOptions(options map[string]string) {
 			policies[name] = old
 			continue
 		}
-		if policy, err := parsePolicy(text); err == nil {
+		if policy, err := parsePolicy(name, text); err == nil {
 			policies[name] = policy
 		}
 	}

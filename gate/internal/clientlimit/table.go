@@ -19,6 +19,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/process/sharedcount"
 )
 
 // maxIdle is how many clients without a request in progress a table remembers.
@@ -42,6 +43,8 @@ type Table struct {
 	cfg   Config
 	name  func(*http.Request) string
 	limit rate.Limit
+	// sharedAs is empty, or the name under which the node's other processes count the same client.
+	sharedAs string
 	// ceiling is the result of Ceiling, or nil before the first call.
 	ceiling     *Table
 	ceilingOnce sync.Once
@@ -61,6 +64,8 @@ type Client struct {
 	running int
 	idle    *list.Element
 	queued  atomic.Int64
+	// shared publishes running to the node's other processes. It may be nil.
+	shared *sharedcount.Counts
 }
 
 // ID returns a comparable value that is the same for all of the client's requests.
@@ -97,11 +102,13 @@ func New(cfg Config) (*Table, error) {
 	return t, nil
 }
 
-// NewShared is New for a table in which all requests are one client's.
-func NewShared(cfg Config) (*Table, error) {
+// NewShared is New for a table in which all requests are one client's. Its concurrency includes the
+// requests that the node's other processes have under that name.
+func NewShared(name string, cfg Config) (*Table, error) {
 	t, err := New(cfg)
 	if err == nil {
 		t.name = func(*http.Request) string { return "all" }
+		t.sharedAs = name
 	}
 	return t, err
 }
@@ -144,12 +151,15 @@ func (t *Table) admit(r *http.Request, now time.Time, rated bool) (*Client, *Ref
 		if t.limit > 0 {
 			c.bucket = rate.NewLimiter(t.limit, t.cfg.Burst)
 		}
+		if t.sharedAs != "" && t.cfg.Concurrent > 0 {
+			c.shared = sharedcount.FromContext(r.Context())
+		}
 		t.clients[key] = c
 	}
-	if t.cfg.Concurrent > 0 && c.running >= t.cfg.Concurrent {
+	if t.cfg.Concurrent > 0 && c.running+c.shared.Others(t.sharedAs) >= t.cfg.Concurrent {
 		return nil, &Refusal{
 			"concurrent",
-			fmt.Sprintf("this client has reached its limit of concurrent requests (%d)", c.running),
+			fmt.Sprintf("this client has reached its limit of concurrent requests (%d)", t.cfg.Concurrent),
 			time.Second,
 		}
 	}
@@ -161,6 +171,7 @@ func (t *Table) admit(r *http.Request, now time.Time, rated bool) (*Client, *Ref
 		return nil, &Refusal{"rate", "this client exceeded the rate limit of " + t.cfg.Rate, wait}
 	}
 	c.running++
+	c.shared.Set(t.sharedAs, c.running)
 	if c.idle != nil {
 		t.idle.Remove(c.idle)
 		c.idle = nil
@@ -181,6 +192,7 @@ func (c *Client) Done() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	c.running--
+	c.shared.Set(t.sharedAs, c.running)
 	switch {
 	case c.running > 0:
 	case c.bucket == nil:

@@ -1,0 +1,47 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build linux
+
+package reloader
+
+import (
+	"context"
+	"fmt"
+	"os"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/hastate/hastate/internal/process/sharedcount"
+)
+
+// countsFile names the file of package sharedcount. Release 0.5.0 does not pass it on.
+const countsFile = "request counts"
+
+// ShareCounts returns the context for a node whose API keys' limits also count the requests of its
+// other processes. Call it between Configure and Adopt. The counts last as long as the process.
+func (r *Reloader) ShareCounts(ctx context.Context) context.Context {
+	counts, err := r.openCounts()
+	if err != nil {
+		r.log.Info("after a reload, an API key's running requests will not count against its limit", "error", err)
+	}
+	return sharedcount.NewContext(ctx, counts)
+}
+
+func (r *Reloader) openCounts() (*sharedcount.Counts, error) {
+	file := r.Take(countsFile)
+	if file == nil {
+		// It is in memory, so that a stalled disk delays no request.
+		fd, err := unix.MemfdCreate(countsFile, unix.MFD_CLOEXEC)
+		if err != nil {
+			return nil, fmt.Errorf("create a file in memory: %w", err)
+		}
+		file = os.NewFile(uintptr(fd), countsFile)
+	}
+	defer func() { _ = file.Close() }() // nothing is written
+	if err := r.Keep(countsFile, file); err != nil {
+		return nil, err
+	}
+
+	// Locks through the inherited descriptor would belong to all processes at once.
+	return sharedcount.Open(fmt.Sprintf("/proc/self/fd/%d", file.Fd()))
+}
