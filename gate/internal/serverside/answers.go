@@ -122,7 +122,8 @@ func (a *answerReader) judgeEvent(event dialect.Event) {
 	case event.Tool || event.Opaque != nil:
 		a.judge(quality.Answer{Tool: true})
 	case event.Fault && !event.Aborted:
-		a.judge(quality.Answer{})
+		a.done = true
+		a.visit.server.badAnswers.addError()
 	case event.Finish || a.deltas >= judgedDeltas:
 		a.judge(quality.Answer{Text: a.text})
 	}

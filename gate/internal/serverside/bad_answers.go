@@ -14,7 +14,7 @@ type badAnswers struct {
 	count int
 	// since is when the run's first request came, if that got wrong text. Otherwise it is zero.
 	since time.Time
-	// endsInError is set if the latest response had status 500.
+	// endsInError is set if the latest response had status 500, or an error event.
 	endsInError bool
 }
 

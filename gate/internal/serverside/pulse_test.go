@@ -106,6 +106,21 @@ func TestPulse_Busy(t *testing.T) {
 	})
 }
 
+func TestPulse_AnErrorEventIsAFailure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := gatetest.NewWorld(t)
+		n1 := w.Add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			const event = `data: {"error":{"message":"the engine is dead","code":500}}` + "\n\n"
+			gatetest.Respond(w, r, "text/event-stream", event)
+		}))
+		w.Serve(n1, 7)
+		gatetest.Ask(t, n1, http.MethodPost, gatetest.TextPath, "{}")
+		if work := n1.Gate.Work("default"); work.BadAnswers != 1 || !work.LastFailed {
+			t.Errorf("%+v", work)
+		}
+	})
+}
+
 func TestPulse_OnlyALaterRequestClearsBadAnswers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		finish := make(chan struct{})

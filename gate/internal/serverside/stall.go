@@ -161,12 +161,19 @@ func (s *Server) findCauses(now, since time.Time, status InstanceStatus, waiting
 	unresponsive := status.Suspicion.Unresponsive
 	respondedFor := now.Sub(since) - unresponsive
 	countersLag := respondedFor > 2*readingInterval && s.wasBusy(since) // an idle server is read less often
-	if unresponsive > 0 && status.counted() {
+	if status.counted() {
 		earliest = earliest.Add(readingInterval)
 	}
 	switch {
 	case unresponsive > 0 && status.counted() && !countersLag:
 		lastWell = since.Add(readingInterval - causeAfter)
+
+		// A stream that had output until then is more exact: its next event did not come.
+		pace := s.slots.meter.Pace(now)
+		nextEvent := waiting.lastOutput.Add(cmp.Or(pace.Event, pace.Latest, readingInterval))
+		if since.Sub(waiting.lastOutput) < causeAfter && nextEvent.Before(lastWell) {
+			lastWell = nextEvent
+		}
 	case unresponsive > 0 && respondedFor > 0:
 		lastWell = now.Add(-unresponsive)
 	}
