@@ -26,6 +26,10 @@ const (
 	keyNameHedge = 100 * time.Millisecond
 	// slowLookupTimeout applies after a lookup has reached no member. The link may only be saturated.
 	slowLookupTimeout = 15 * time.Second
+	// The requests that have waited for a lookup go on turnTime apart, so that the key's limits admit
+	// those that came first. None waits more than maxTurnWait for that.
+	turnTime    = 50 * time.Microsecond
+	maxTurnWait = 10 * time.Millisecond
 	// maxKeyNames bounds the cache, whose keys come from clients.
 	maxKeyNames = 4096
 )
@@ -47,6 +51,8 @@ type keyLookup struct {
 	outcome lookupOutcome
 	// running is closed when the current lookup ends. It is nil without one.
 	running chan struct{}
+	// waiting counts the requests that have begun to wait for it.
+	waiting int
 }
 
 // lookupOutcome says how the members have responded to a lookup.
@@ -111,9 +117,12 @@ func (g *Gate) lookUpKey(ctx context.Context, group string, keys []string) (name
 	}
 
 	if running := lookup.running; running != nil && lookup.name == "" {
+		turn := min(time.Duration(lookup.waiting)*turnTime, maxTurnWait)
+		lookup.waiting++
 		cache.mu.Unlock()
 		select {
 		case <-running:
+			_ = retry.Sleep(ctx, turn) // the name is known either way
 		case <-ctx.Done():
 		}
 		cache.mu.Lock()
@@ -153,6 +162,7 @@ func (k *keyNames) finish(lookup *keyLookup, name string, outcome lookupOutcome)
 	lookup.expires = time.Now().Add(ttl)
 	close(lookup.running)
 	lookup.running = nil
+	lookup.waiting = 0
 }
 
 // askKeyName returns the first response of any member. It asks one more whenever one fails or is
