@@ -65,7 +65,10 @@ func (p *pool) dispatch() {
 	for i := range servers {
 		servers[i].Window = servers[i].Ceiling()
 	}
-	p.grant(servers, func(t *ticket) bool { return t.hurries && overtakes(t) }, hasFreePlace)
+	isUrgent := func(t *ticket) bool { return t.hurries && overtakes(t) }
+	freesSeats := p.queue.turnoverTest()
+	p.grant(servers, isUrgent, func(s balance.Server) bool { return hasFreePlace(s) && freesSeats(s) })
+	p.grant(servers, isUrgent, hasFreePlace)
 
 	// Ordinary requests that pass a batch leave the last places to those with a higher priority.
 	for i := range servers {

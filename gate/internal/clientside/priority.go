@@ -5,6 +5,7 @@ package clientside
 import (
 	"math"
 	"slices"
+	"time"
 
 	"github.com/hastate/hastate/gate/internal/balance"
 )
@@ -98,4 +99,20 @@ func (q *queue) countAhead(own standing) (count int) {
 		}
 	}
 	return count
+}
+
+// turnoverTest returns a test that fails for a server whose requests end far less often than
+// another's. Even the most urgent request waits there until one does. The caller holds mu, also while
+// it uses the test.
+func (q *queue) turnoverTest() func(balance.Server) bool {
+	const farLess = 8
+	now := time.Now()
+	fastest := 0.0
+	for _, pace := range q.pace {
+		fastest = max(fastest, pace.PerSecond(now))
+	}
+	return func(s balance.Server) bool {
+		tooFewToTell := fastest < 1
+		return tooFewToTell || farLess*q.pace[s.Node].PerSecond(now) >= fastest
+	}
 }
