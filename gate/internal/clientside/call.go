@@ -72,6 +72,8 @@ type call struct {
 
 	// suspected is set while the request is not raced, because it may have stalled its server.
 	suspected atomic.Bool
+	// foundStalled is set if the latest server of the pool had stalled before it got the request.
+	foundStalled atomic.Bool
 	// awaitsProbe is set while its stream waits to learn what the next server can continue.
 	awaitsProbe atomic.Bool
 
@@ -247,6 +249,10 @@ func (c *call) Handle(attempt *exchange.Attempt, event exchange.Event) attempts.
 		// It may have stalled its server itself, so it leaves only if the request has nothing else.
 		if event.Event == attempts.Stalled && c.attempt.Active() {
 			state.Alternative = false
+		}
+		// It leaves a draining server as its stream would.
+		if lockedStream != nil && event.CanContinue != nil && event.CanContinue(c.Exchange, lockedStream.model) {
+			state.Recovery = attempts.Requeue
 		}
 	case lockedStream != nil:
 		// This is a planned move of a stream. In a pool, the event lists no successors, and

@@ -33,7 +33,9 @@ type promptCheck struct {
 // is model. It repeats no request that this server has just answered for the stream.
 func (r *resumable) promptChecker(dest target, model string, attempt *http.Request) prefill.Post {
 	checks := &r.promptChecks
-	if checks.server != dest || checks.model != model || time.Since(checks.began) >= recentPrefill {
+	// A server that is responding to a second attempt has not restarted, however long that took.
+	outdated := time.Since(checks.began) >= recentPrefill && r.call.prefetched == nil
+	if checks.server != dest || checks.model != model || outdated {
 		r.setPromptChecks(promptChecks{
 			server:    dest,
 			model:     model,

@@ -84,6 +84,29 @@ func TestPromptChecks_OnceInARace(t *testing.T) {
 	})
 }
 
+// A buffered tool call may take a minute. Meanwhile its server may have stopped taking requests.
+func TestPromptChecks_NotAgainAfterALongRace(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		engine := gatetest.NewHalfway(t, 0)
+		var chats, lateChecks atomic.Int64
+		next := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/tokenize" && chats.Load() == 1 {
+				lateChecks.Add(1)
+			}
+			if r.URL.Path == gatetest.ChatPath && chats.Add(1) == 1 {
+				wait.Elapse(25 * time.Second)
+			}
+			engine.ServeHTTP(w, r)
+		})
+		pool := newStalling(t, gatetest.NewHalfway(t, 12), next)
+
+		wantResumed(t, pool.entry, pool.stall)
+		if got := lateChecks.Load(); got > 0 {
+			t.Errorf("%d checks after the server had the request", got)
+		}
+	})
+}
+
 func TestPromptChecks_AfterARefusal(t *testing.T) {
 	for name, c := range map[string]struct {
 		delay       time.Duration

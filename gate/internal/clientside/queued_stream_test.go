@@ -35,8 +35,8 @@ func TestRace_AStreamInTheQueueOfAServer(t *testing.T) {
 		words   int
 		seconds float64
 	}{
-		"a resumed stream moves to a free seat":   {script{crashes, queues, works}, []int{2, 2, 1, 1}, 2, 16},
-		"also before its first word":              {script{dies, queues, works}, []int{2, 2, 1, 1}, 1, 16},
+		"a resumed stream moves to a free seat":   {script{crashes, queues, works}, []int{2, 2, 1, 1}, 2, 11},
+		"also before its first word":              {script{dies, queues, works}, []int{2, 2, 1, 1}, 1, 11},
 		"no seat is free":                         {script{crashes, queues}, []int{2, 2, 2, 2}, 2, 35},
 		"it gets only one second attempt":         {script{crashes, queues, queues}, []int{2, 2, 1, 1}, 2, 35},
 		"a later silence is raced too":            {script{crashes, stops, queues, works}, []int{2, 2, 1, 1}, 3, 28},

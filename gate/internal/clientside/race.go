@@ -129,7 +129,12 @@ func (c *call) escape(attempt *exchange.Attempt, cause error, terms raceTerms) b
 	if !betweenServers && !secondAfterOutput {
 		return false
 	}
-	if !terms.mayWait || !terms.canContinue(c.Exchange, stream.model) || !c.budget.SpendEscape() {
+	if !terms.mayWait || !terms.canContinue(c.Exchange, stream.model) {
+		return false
+	}
+	// The budget is for a stream whose own prompt may be what stalls each server.
+	cameAfterStall := betweenServers && c.foundStalled.Load()
+	if !cameAfterStall && !c.budget.SpendEscape() {
 		return false
 	}
 	attempt.Cancel(movedError{cause})
@@ -418,6 +423,7 @@ func (c *call) adoptSecond() (_ target, _ *protocol.Failure, decided bool) {
 		c.prefetched = winner.prefetched
 		if second.stream != nil {
 			second.stream.setPromptChecks(winner.stream.promptChecks)
+			second.stream.nextProbe = winner.stream.nextProbe
 		}
 		return winner.target, nil, true
 	case <-second.lost:

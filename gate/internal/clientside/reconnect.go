@@ -257,8 +257,13 @@ func (r *resumable) prepare(dest target, req *http.Request) *protocol.Failure {
 
 	// Find out what this server can continue. Without probe fields, that does not matter.
 	if fields := r.splicer.ProbeFields(); fields != "" && r.splicer.Delivered() {
+		// A server that has responded to a second attempt may take no further requests by now.
+		responded := call.prefetched != nil && r.nextProbe != nil
+		if !responded || r.nextProbe.key != gate.probeKey(call, dest, fields) {
+			r.nextProbe = gate.probePrefill(call, dest, req, fields)
+		}
 		call.awaitsProbe.Store(true)
-		support, err := gate.probePrefill(call, dest, req, fields).wait(ctx)
+		support, err := r.nextProbe.wait(ctx)
 		call.awaitsProbe.Store(false)
 		if err != nil {
 			return unavailable("cannot verify that the next model server continues responses: " + err.Error())

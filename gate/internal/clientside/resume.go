@@ -61,6 +61,8 @@ type resumable struct {
 	continuationSize int
 	// promptChecks is empty unless the stream is between two servers.
 	promptChecks promptChecks
+	// nextProbe is the probe on which the last continuation was built, or nil.
+	nextProbe *prefillProbe
 	// unprotected is set while the loss of the server would end the stream.
 	unprotected atomic.Bool
 

@@ -19,9 +19,8 @@ const (
 	// one. After that it gets the last one, because it is more likely to be a bystander than to fail
 	// there.
 	secondServerTime = 2 * time.Minute
-	// maxQueuedPause is how long a displaced stream waits in one server's queue before it is raced. If
-	// its prompt stalls that server instead, the server has reported that by then.
-	maxQueuedPause = 2 * balance.StallTime
+	// maxQueuedPause is how long a displaced stream waits in one server's queue before it is raced.
+	maxQueuedPause = balance.StallTime
 )
 
 // raceStalled starts second attempts for the requests that a stalled server holds up. others are the
@@ -121,7 +120,11 @@ func (p *pool) leaveBlocked(running []*exchange.Attempt, now time.Time, blocked 
 func (g *Gate) raceQueuedStream(pool *pool, running []*exchange.Attempt, now time.Time, full balance.Report) {
 	i := slices.IndexFunc(running, func(attempt *exchange.Attempt) bool {
 		call := callOf(attempt.Request)
-		waits := attempt.Outputs() == 0 && attempt.Waited(now, maxQueuedPause)
+		pause := maxQueuedPause
+		if attempt.Request.Length >= balance.MinLongPrompt {
+			pause += balance.StallTime // if its prompt stalls the server instead, that is reported by then
+		}
+		waits := attempt.Outputs() == 0 && attempt.Waited(now, pause)
 		return call != nil && waits && call.mayRaceInQueue(attempt, now)
 	})
 	if i < 0 {
