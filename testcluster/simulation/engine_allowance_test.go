@@ -28,7 +28,7 @@ func (e *engine) noteSeat(q *sequence) {
 		job := &e.run.results[q.id]
 		job.seatedAt = [2]time.Time{job.seatedAt[1], time.Now()}
 		displaced := job.runs > 0 || job.disturbed > 0
-		if q.stream && displaced && time.Since(q.arrived) >= maxStuck-e.run.roundTrip(q.id) {
+		if q.stream && displaced && time.Since(q.arrived) >= stallNotice-e.run.roundTrip(q.id) {
 			job.leftLongQueue = time.Now()
 		}
 	})
@@ -56,4 +56,16 @@ func (e *engine) noteEvictedToolCall(q *sequence) {
 	if e.draining && e.gpuWanted && buffered > 0 && time.Duration(q.left)*step > drainTimeout {
 		e.run.change(func() { e.run.results[q.id].unavoidable += buffered })
 	}
+}
+
+// noteCrash counts a server that a job has brought down.
+func (r *run) noteCrash(id int) {
+	hidesRestart := func(o outage) time.Duration { return tcpRecovery(o) - r.engine.restart }
+	unseen := r.down(r.sites[r.clientOf(id).site], hidesRestart)
+	r.change(func() {
+		r.results[id].crashed++
+		if unseen {
+			r.results[id].crashedUnseen++
+		}
+	})
 }

@@ -77,6 +77,8 @@ type engine struct {
 	draining bool
 	// yielding is set while it is a spare that must leave its GPU to another group.
 	yielding bool
+	// drainBegan is when its last drain began.
+	drainBegan time.Time
 	// gpuWanted is set if its drain began because another group had lost a server.
 	gpuWanted bool
 	// vacated is set while it is a spare that must not run.
@@ -297,7 +299,7 @@ func (e *engine) admit(q *sequence) {
 		e.run.tasks.Go(func() {
 			if retry.Sleep(e.run.ctx, fuse) == nil && e.stop() {
 				e.run.note(-1, "%s crashes with job %d", e.name, q.id)
-				e.run.change(func() { e.run.results[q.id].crashed++ })
+				e.run.noteCrash(q.id)
 				e.startAfter(e.run.engine.restart)
 			}
 		})
@@ -307,6 +309,7 @@ func (e *engine) admit(q *sequence) {
 // beginDrain needs mu. A drain may be over before the next sample, so it notes its requests itself.
 func (e *engine) beginDrain() {
 	e.draining = true
+	e.drainBegan = time.Now()
 	for _, q := range e.requests {
 		e.noteDisturbance(q)
 	}

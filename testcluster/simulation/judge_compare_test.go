@@ -205,6 +205,10 @@ func compareTimes(figures map[subject]figure, whose string, jobs []int, gated, t
 			if !healthy || gated.jobs[id].conversation > 0 {
 				allowance += gated.engine.step
 			}
+			// A declared capacity lets a request go only when another has ended, so it misses a step.
+			if healthy && gated.engine.declared && gated.engine.kind == vllmServer && got.metFullPool {
+				allowance += gated.engine.step
+			}
 			each = append(each, figure{
 				gated:   feeling.of(got).Seconds(),
 				direct:  feeling.of(direct).Seconds(),

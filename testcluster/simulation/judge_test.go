@@ -15,6 +15,8 @@ const (
 	maxNeglect = 3 * s
 	// maxStuck is the same for a request on an engine or a host that has stopped.
 	maxStuck = 10 * s
+	// stallNotice is how long a silence must last to be more than a slow step.
+	stallNotice = 5 * s
 	// sdkTries is how often an SDK sends a request.
 	sdkTries = 3
 	// logLine is the job of a line that a gate has logged.
@@ -42,7 +44,7 @@ func judgeRequests(gated, twin *run) (all []violation) {
 	onlyToolCalls := gated.healthyWithout(func(j job) bool { return j.toolCall > 0 })
 	for id, j := range gated.jobs {
 		got, direct := gated.results[id], twin.results[id]
-		if got.crashed > sdkTries {
+		if got.crashed-got.crashedUnseen > sdkTries {
 			report("crashed too many servers", id, "%d", got.crashed)
 		}
 		if j.fatal {

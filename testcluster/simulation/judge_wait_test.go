@@ -265,6 +265,7 @@ func (r *run) sampleUnavoidable(jobs []whereabouts, free []bool, anyServes bool)
 		}
 		c := r.clientOf(id)
 		crowdedOut := !at.seated && !free[r.jobs[id].client]
+		job.metFullPool = job.metFullPool || crowdedOut && !at.working
 		own := seated[c.application()]
 		ahead := 0
 		for _, other := range own {

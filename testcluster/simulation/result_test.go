@@ -24,8 +24,12 @@ type result struct {
 	leftLongQueue time.Time
 	// queueRaces counts the times that another server started it at about the same moment.
 	queueRaces int
+	// metFullPool is set if it has waited at a gate while all seats were taken.
+	metFullPool bool
 	// crashed counts the servers that it has brought down.
 	crashed int
+	// crashedUnseen counts those that were back before its link, so that its gate saw no crash.
+	crashedUnseen int
 	// unavoidable is how long it has waited for a reason that no gate can remove.
 	unavoidable time.Duration
 	// delivery is that of the latest call.

@@ -131,6 +131,12 @@ func TestRareSeeds(t *testing.T) {
 		"a request comes well before a freeze":                 431984,
 		"late headers end a race on a slow link":               450458,
 		"a poll with an old pass follows a reload":             471276,
+		"a key is at its limit during a reload":                290226,
+		"requests wait for their key's name":                   471311,
+		"all servers return together":                          511879,
+		"a stream dates a freeze":                              490152,
+		"a request comes well before a hang":                   510446,
+		"only one full server frees seats":                     371581,
 	} {
 		t.Run(name, func(t *testing.T) { simulate(t, seed) })
 	}

@@ -238,6 +238,7 @@ func (p *spareServer) drain(ctx context.Context, hurry func() bool) error {
 		gpuWanted := hurry()
 		e.change(func() {
 			e.draining = true
+			e.drainBegan = time.Now()
 			e.gpuWanted = gpuWanted
 		})
 		err := retry.Poll(ctx, 100*ms, func() bool { // a switchover
@@ -550,6 +551,7 @@ func TestRareSeeds_Spares(t *testing.T) {
 		"a new spare is blocked when a race begins":      460190,
 		"a request waits at a server that returns 500":   460196,
 		"a long prompt returns to its lost host":         500052,
+		"a second attempt is on a leaving spare":         500351,
 	} {
 		t.Run(name, func(t *testing.T) { simulateSpares(t, seed) })
 	}
