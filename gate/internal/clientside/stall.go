@@ -39,6 +39,7 @@ func (g *Gate) raceStalled(
 		minWait = balance.StallTime // a request that has just come may well be running
 	}
 	othersAreFull := !pool.hasRoom(others)
+	responding := only(slices.Clone(others), func(s balance.Server) bool { return !s.Blocked })
 	g.race(running, now, attempts.Stalled, raceTerms{
 		minWait:     minWait,
 		mayWait:     true,
@@ -51,7 +52,7 @@ func (g *Gate) raceStalled(
 
 			// A request that may be the cause would stall the next server too. Unless the stall is
 			// certain, it may also just take that long.
-			nextIsNeeded := len(others) == 1 || (othersAreFull && report.LongPrompt.Has(call.ID))
+			nextIsNeeded := len(responding) <= 1 || (othersAreFull && report.LongPrompt.Has(call.ID))
 			stays := isSuspect && (nextIsNeeded || report.Unsure)
 			call.suspected.Store(stays)
 			if stays {
