@@ -110,12 +110,13 @@ func (r *run) arrived(at *engine, id int) {
 	// A job whose link fails is sent again because its attempt is lost, whatever it has caused. So is
 	// one whose spare has to give up its GPU, or whose server drains before the stall can be noticed.
 	if j.stalls() && works && !r.hasOutages(id) {
-		isStalled := func(e *engine) bool { return e.stall.cause != nil && e.stall.cause.id == id && !e.unreachable }
-		sentAway := r.countServers(func(e *engine) bool {
+		stalled := r.countServers(func(e *engine) bool {
 			drainsUnnoticed := e.drainBegan.After(e.stall.began) && time.Since(e.stall.began) < stallNotice
-			return isStalled(e) && (e.yielding || drainsUnnoticed)
+			return e.stall.cause != nil && e.stall.cause.id == id && !e.unreachable && !e.yielding && !drainsUnnoticed
 		})
-		if r.countServers(isStalled) > 0 && sentAway == 0 && r.countServers((*engine).works) == 1 {
+		var justEvicted bool
+		r.change(func() { justEvicted = time.Since(r.results[id].evictedAt) <= sampleInterval+2*r.roundTrip(id) })
+		if stalled > 0 && !justEvicted && r.countServers((*engine).works) == 1 {
 			r.observe("copied the cause of a stall to the last server", id, "it reaches %s", at.name)
 		}
 	}

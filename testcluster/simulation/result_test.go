@@ -24,6 +24,8 @@ type result struct {
 	leftLongQueue time.Time
 	// queueRaces counts the times that another server started it at about the same moment.
 	queueRaces int
+	// evictedAt is when a spare that it blocked last had to give up its GPU.
+	evictedAt time.Time
 	// metFullPool is set if it has waited at a gate while all seats were taken.
 	metFullPool bool
 	// crashed counts the servers that it has brought down.

@@ -258,7 +258,12 @@ func (p *spareServer) drain(ctx context.Context, hurry func() bool) error {
 		if err == nil {
 			err = get(p.cluster, &p.node.gate).Vacate(ctx, group, drainTimeout, func() bool {
 				yielding := hurry()
-				e.change(func() { e.yielding = yielding })
+				e.change(func() {
+					e.yielding = yielding
+					if cause := e.stall.cause; yielding && cause != nil {
+						e.run.change(func() { e.run.results[cause.id].evictedAt = time.Now() })
+					}
+				})
 				return yielding
 			})
 		}
