@@ -44,7 +44,8 @@ func judgeRequests(gated, twin *run) (all []violation) {
 	onlyToolCalls := gated.healthyWithout(func(j job) bool { return j.toolCall > 0 })
 	for id, j := range gated.jobs {
 		got, direct := gated.results[id], twin.results[id]
-		if got.crashed-got.crashedUnseen > sdkTries {
+		outages := len(gated.sites[gated.clientOf(id).site].outages)
+		if got.crashed-min(got.crashedUnseen, outages) > sdkTries {
 			report("crashed too many servers", id, "%d", got.crashed)
 		}
 		if j.fatal {

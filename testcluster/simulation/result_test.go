@@ -30,7 +30,7 @@ type result struct {
 	metFullPool bool
 	// crashed counts the servers that it has brought down.
 	crashed int
-	// crashedUnseen counts those that were back before its link, so that its gate saw no crash.
+	// crashedUnseen counts those that may have been back before its link, so that its gate saw no crash.
 	crashedUnseen int
 	// unavoidable is how long it has waited for a reason that no gate can remove.
 	unavoidable time.Duration
