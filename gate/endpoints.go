@@ -97,7 +97,7 @@ func (g *Gate) serveEndpoint(w http.ResponseWriter, r *http.Request, app *appReq
 // address. This node's own name stands for the process that replaces this one.
 func (g *Gate) sendClients(ctx context.Context, node string, message []byte) error {
 	if node == g.cfg.Node {
-		node += successorSuffix
+		node += protocol.SuccessorSuffix
 	}
 	channel := g.shared.Peers.Endpoint(node, g.cfg.Group, protocol.HeaderAddressClients, "1")
 	status, body, err := channel.Do(ctx, upstream.DialTimeout, http.MethodPost, "/", message)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/buffer"
+	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
 // The names in this file are for the tests in package gate_test.
@@ -14,7 +15,7 @@ import (
 const (
 	OwnAPI          = ownAPI
 	MaxRequestID    = maxRequestID
-	SuccessorSuffix = successorSuffix
+	SuccessorSuffix = protocol.SuccessorSuffix
 )
 
 // SetConnections limits the connections of clients.

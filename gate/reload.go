@@ -13,9 +13,6 @@ import (
 )
 
 const (
-	// successorSuffix turns this node's name into that of the process that replaces it, which a
-	// retiring gate treats as any other peer.
-	successorSuffix = "."
 	// reloadLastCall replaces downstream.LastCall in a reload, where a long wait delays nothing.
 	reloadLastCall = 10 * time.Second
 )
@@ -29,7 +26,7 @@ func NewReloader(g *Gate) *Reloader { return &Reloader{gate: g} }
 // Table returns the routes for a retiring gate of this node. peers must include this gate, unless
 // it is the one that retires.
 func (r *Reloader) Table(groups []string, peers map[string]Peer) *RoutingTable {
-	return r.gate.table(groups, peers, r.gate.cfg.Node+successorSuffix)
+	return r.gate.table(groups, peers, r.gate.cfg.Node+protocol.SuccessorSuffix)
 }
 
 // Follow makes the gate route by t. It never again uses its node, or sends requests to the local

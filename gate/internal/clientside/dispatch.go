@@ -66,8 +66,10 @@ func (p *pool) dispatch() {
 		servers[i].Window = servers[i].Ceiling()
 	}
 	isUrgent := func(t *ticket) bool { return t.hurries && overtakes(t) }
+	// One alone prefers a server that frees seats. Several need the seats of all servers.
+	isOnlyUrgent := func(t *ticket) bool { return isUrgent(t) && !p.queue.hasUrgentPlaces() }
 	freesSeats := p.queue.turnoverTest()
-	p.grant(servers, isUrgent, func(s balance.Server) bool { return hasFreePlace(s) && freesSeats(s) })
+	p.grant(servers, isOnlyUrgent, func(s balance.Server) bool { return hasFreePlace(s) && freesSeats(s) })
 	p.grant(servers, isUrgent, hasFreePlace)
 
 	// Ordinary requests that pass a batch leave the last places to those with a higher priority.
@@ -154,6 +156,7 @@ func (p *pool) adjustReports(servers []balance.Server) {
 	now := time.Now()
 	competing := p.queue.clients.Several(now) ||
 		slices.ContainsFunc(servers, func(s balance.Server) bool { return s.Shared })
+	awaitsServers := p.isRecovering(now, len(servers))
 	hasAdapters := balance.AnyMixed(servers)
 
 	for i := range servers {
@@ -170,9 +173,9 @@ func (p *pool) adjustReports(servers []balance.Server) {
 		}
 
 		// A window of 0 means that requests do not wait at this gate. No window applies in a pool
-		// with adapters. A learned one applies only while clients compete: otherwise the server's
-		// own queue is as fair, and never leaves it idle.
-		if server.Window == 0 || hasAdapters || (server.Learned && !competing) {
+		// with adapters. A learned one applies only while clients compete, or servers are about to
+		// return: otherwise the server's own queue is as fair, and never leaves it idle.
+		if server.Window == 0 || hasAdapters || (server.Learned && !competing && !awaitsServers) {
 			server.Window = 0
 			continue
 		}

@@ -22,10 +22,6 @@ const (
 // unread body has left, or that the loss of quorum has made a fallback target usable.
 const holdPoll = 100 * time.Millisecond
 
-// returnSkew is how far apart a gate may learn of servers that have come back together: the default
-// interval of their health checks.
-const returnSkew = 500 * time.Millisecond
-
 // heldRequest is a request that waits for a target after a failure.
 type heldRequest struct {
 	call *call
@@ -157,7 +153,7 @@ func (g *Gate) awaitTarget(ctx context.Context, held *heldRequest, timeLeft time
 		dest, chooseErr := g.choose(call)
 		if chooseErr == nil && (pauseOver || !held.needsPause(dest, g.cfg.Node)) {
 			if dest.balanced && time.Since(began) >= returnSkew {
-				g.awaitOtherServers(ctx, call.Group)
+				g.endOutage(ctx, call.Group)
 			}
 			return nil
 		}
@@ -182,20 +178,6 @@ func (g *Gate) awaitTarget(ctx context.Context, held *heldRequest, timeLeft time
 		g.cfg.Pacer.Wait(g.held.Load()) // a change wakes all held requests at once
 		held.charge()
 	}
-}
-
-// awaitOtherServers delays held requests briefly when a pool's first server is back after an outage.
-// They would otherwise all wait in that server's queue, beside servers that return a moment later.
-func (g *Gate) awaitOtherServers(ctx context.Context, group string) {
-	pool := g.pools[group]
-	g.holdMu.Lock()
-	held := int(g.heldByGroup[group])
-	g.holdMu.Unlock()
-
-	retry.PollFor(ctx, returnSkew, queuedInterval, func() bool {
-		pool.poll(queuedInterval, queuedInterval)
-		return len(pool.servers()) >= min(held, int(pool.mostMembers.Load()))
-	})
 }
 
 // needsPause reports whether dest is the target that has just failed. A server that failed as a

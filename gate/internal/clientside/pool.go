@@ -47,6 +47,8 @@ type pool struct {
 	cursor atomic.Int64
 	// mostMembers is the largest size that the pool has had. A server leaves it while it restarts.
 	mostMembers atomic.Int64
+	// outageEnded is when a held request last got a server after an outage, in Unix nanoseconds.
+	outageEnded atomic.Int64
 	// sessionTurn counts the sessions, which go to the servers in turn.
 	sessionTurn atomic.Uint64
 

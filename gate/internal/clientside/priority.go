@@ -101,6 +101,17 @@ func (q *queue) countAhead(own standing) (count int) {
 	return count
 }
 
+// hasUrgentPlaces reports whether a request with more than the default priority has a place. The
+// caller holds mu.
+func (q *queue) hasUrgentPlaces() bool {
+	for placed := range q.placed {
+		if placed.hurries {
+			return true
+		}
+	}
+	return false
+}
+
 // turnoverTest returns a test that fails for a server whose requests end far less often than
 // another's. Even the most urgent request waits there until one does. The caller holds mu, also while
 // it uses the test.
@@ -112,7 +123,7 @@ func (q *queue) turnoverTest() func(balance.Server) bool {
 		fastest = max(fastest, pace.PerSecond(now))
 	}
 	return func(s balance.Server) bool {
-		tooFewToTell := fastest < 1
-		return tooFewToTell || farLess*q.pace[s.Node].PerSecond(now) >= fastest
+		noneEndedLately := fastest < 1
+		return noneEndedLately || farLess*q.pace[s.Node].PerSecond(now) >= fastest
 	}
 }

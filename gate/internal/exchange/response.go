@@ -63,6 +63,9 @@ func (e *Exchange) Accept(ctx context.Context, attempt *Attempt, node string, re
 	if attempt.Epoch != 0 {
 		res.Header.Set(protocol.HeaderEpoch, strconv.FormatUint(attempt.Epoch, 10))
 	} else if attempt.BeganAs() == attempts.Balanced {
+		if node == e.Config.Node+protocol.SuccessorSuffix {
+			node = e.Config.Node
+		}
 		res.Header.Set(protocol.HeaderServer, node)
 	}
 

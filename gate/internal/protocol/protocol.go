@@ -228,3 +228,7 @@ func ReadPlacement(h http.Header) *Placement {
 		Clients:      int(clients),
 	}
 }
+
+// SuccessorSuffix turns a node's name into that of the process that replaces it, which a retiring
+// gate treats as any other peer.
+const SuccessorSuffix = "."
