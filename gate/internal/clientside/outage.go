@@ -34,7 +34,7 @@ func (g *Gate) endOutage(ctx context.Context, group string) {
 	pool := g.pools[group]
 	pool.outageEnded.Store(time.Now().UnixNano())
 	g.holdMu.Lock()
-	held := int(g.heldByGroup[group])
+	held := g.heldByGroup[group]
 	g.holdMu.Unlock()
 
 	mayOverflow := func(s balance.Server) bool {
