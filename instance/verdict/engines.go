@@ -70,7 +70,8 @@ func (j *Judge) checkEngines(askedAt time.Duration, engines *evidence.Engines) {
 		hasWork := owesStep || j.gate.missing
 		mayYetShow := j.gaugesMayLag() && still < stuckTime+lagIntervals*j.limits.Interval
 		certainlyHasWork := owesStep || (waitsLong && !mayYetShow)
-		givenUp := engine.stuck && still >= j.limits.Prefill && !j.engineHangs(engine)
+		hasEvidence := j.engineHangs(engine) || j.engineHoldsRequest(engine)
+		givenUp := engine.stuck && still >= j.limits.Prefill && !hasEvidence
 		switch {
 		case moved || givenUp || (!hasWork && !engine.stuck):
 			engine.since = j.watched
@@ -106,7 +107,18 @@ func (j *Judge) trackOldest(minWait time.Duration) bool {
 func (j *Judge) engineHangs(engine engineState) bool {
 	// An early canary may have waited behind a long prompt, and an old server may send no later one
 	// to this engine.
-	return engine.latest.Requests > 0 || j.canary.missedAt > engine.since+j.limits.Prefill/2
+	if engine.latest.Requests > 0 || j.canary.missedAt > engine.since+j.limits.Prefill/2 {
+		return true
+	}
+	// Such a prompt gets as long as in a server that may be working on it.
+	return j.engineHoldsRequest(engine) && j.counters.readAt-engine.since >= workingFactor*j.limits.Prefill
+}
+
+// engineHoldsRequest reports whether a stuck engine has missed a canary, and an old request is still
+// missing. An old server then sends all canaries to its other engines, which have fewer requests.
+func (j *Judge) engineHoldsRequest(engine engineState) bool {
+	waitsLong := j.gate.work.LongestWait >= j.limits.Prefill/2
+	return j.gate.missing && waitsLong && j.canary.missedAt > engine.since
 }
 
 // stuckEngine returns the engine that has been stuck the longest and for how long, or "" and 0.

@@ -282,6 +282,50 @@ func TestJudge_EnginesAreJudgedApart(t *testing.T) {
 	}
 }
 
+// An old vLLM sends each canary to the engine with the fewest requests, so only the first may miss.
+func TestJudge_ARequestStaysOnAHungEngine(t *testing.T) {
+	for name, c := range map[string]struct {
+		firstCanary error
+		leaves      bool
+		fails       bool
+	}{
+		"it stays":             {context.DeadlineExceeded, false, true},
+		"it leaves":            {context.DeadlineExceeded, true, false},
+		"all canaries succeed": {nil, false, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			g := newGated()
+			g.readErr = nil
+			g.limits.Prefill *= 4 // so that the first canary ends early in it, as by default
+			prefill := g.limits.Prefill
+			g.work.Waiting = 2
+			firstEngineWorks := func() {
+				steps := g.reading.Steps + 1
+				g.reading = preset.Progress{Steps: steps, Completed: steps, Running: 1}
+				g.reading.Engines = &evidence.Engines{"0": {Steps: steps, Requests: 1}, "1": {}}
+				g.work.Output++
+				g.work.LongestWait += quick.Interval
+			}
+
+			g.canaryResult = c.firstCanary
+			g.pass(prefill/3, firstEngineWorks)
+			g.canaryResult = nil
+			g.pass(4*prefill, firstEngineWorks)
+			g.want(t, stReady, "") // it may be reading a long prompt
+
+			if c.leaves {
+				g.work.Waiting = 1
+			}
+			g.pass(prefill, firstEngineWorks)
+			if c.fails {
+				g.want(t, stFailed, "engine 1 made no progress")
+			} else {
+				g.want(t, stReady, "")
+			}
+		})
+	}
+}
+
 func TestJudge_GaugesGetAMomentToCatchUpWithAGrowingLoad(t *testing.T) {
 	readingsUntilStuck := func(growth uint32) (readings int) {
 		g := newGated()
