@@ -87,6 +87,8 @@ func TestSimulation(t *testing.T) {
 func TestRareSeeds(t *testing.T) {
 	for name, seed := range map[string]uint64{
 		"all clients of a slow server time out":                84449,
+		"a request stays on a hung engine":                     550423,
+		"a gate sleeps while its request is a suspect":         550467,
 		"only canaries reach a hung engine":                    83833,
 		"a canary passes beside a hung engine":                 84354,
 		"the front end blocks during a silence":                83926,

@@ -7,6 +7,9 @@ import "time"
 const (
 	// StallTime is how long requests may get nothing before they get second attempts.
 	StallTime = 5 * time.Second
+	// OrdinaryStall is how long a request of ordinary size is assumed to be able to stall an
+	// engine. That ends before the default decode timeout, so that the request moves as usual.
+	OrdinaryStall = 25 * time.Second
 	// MinLongPrompt is the size in bytes from which a healthy engine may need seconds for a prompt.
 	MinLongPrompt = 16 << 10
 	// stallMemory is how long a server that has recovered from a stall by itself gets twice that

@@ -72,6 +72,8 @@ type call struct {
 
 	// suspected is set while the request is not raced, because it may have stalled its server.
 	suspected atomic.Bool
+	// suspicionEnds is when that expires unless a report repeats it, in Unix nanoseconds.
+	suspicionEnds atomic.Int64
 	// foundStalled is set if the latest server of the pool had stalled before it got the request.
 	foundStalled atomic.Bool
 	// awaitsProbe is set while its stream waits to learn what the next server can continue.

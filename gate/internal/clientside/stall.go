@@ -5,6 +5,7 @@ package clientside
 import (
 	"cmp"
 	"context"
+	"math"
 	"slices"
 	"time"
 
@@ -54,6 +55,7 @@ func (g *Gate) raceStalled(
 			// certain, it may also just take that long.
 			nextIsNeeded := len(responding) <= 1 || (othersAreFull && report.LongPrompt.Has(call.ID))
 			stays := isSuspect && (nextIsNeeded || report.Unsure)
+			call.suspicionEnds.Store(suspicionEnd(attempt, report, now))
 			call.suspected.Store(stays)
 			if stays {
 				return false
@@ -69,6 +71,15 @@ func (g *Gate) raceStalled(
 			return call.hasOutput() || call.allowance().MayRaceStall(now)
 		},
 	})
+}
+
+// suspicionEnd returns the value of call.suspicionEnds for an attempt that a report names as a cause.
+// The server stops naming an ordinary request, but a gate misses that while its link is down.
+func suspicionEnd(attempt *exchange.Attempt, report balance.Report, now time.Time) int64 {
+	if report.Unsure || report.Blocked || report.LongPrompt.Has(attempt.Request.ID) {
+		return math.MaxInt64
+	}
+	return max(attempt.Began().Add(balance.OrdinaryStall).UnixNano(), now.Add(balance.StallTime).UnixNano())
 }
 
 // hasOutput reports whether the request's latest attempt has had output.
@@ -165,7 +176,8 @@ func (c *call) isDisplacedStream() bool {
 // awaitSecondServer keeps a request from the last working server, if its own has failed while the
 // request was suspected of stalling it.
 func (g *Gate) awaitSecondServer(ctx context.Context, call *call) {
-	if !call.suspected.Swap(false) || call.attempt.Outputs() > 0 {
+	suspected := call.suspected.Swap(false) && time.Now().UnixNano() < call.suspicionEnds.Load()
+	if !suspected || call.attempt.Outputs() > 0 {
 		return
 	}
 	call.mu.Lock()

@@ -21,10 +21,7 @@ const (
 	readingInterval = 500 * time.Millisecond
 	// maxRecentCauses bounds how many such requests are named.
 	maxRecentCauses = 128
-	// ordinaryStall is how long a request of ordinary size is assumed to be able to stall an
-	// engine. That ends before the default decode timeout, so that the request moves as usual.
-	ordinaryStall = 25 * time.Second
-	// ordinaryBlock is the same for a front end, and ends before the default prefill timeout.
+	// ordinaryBlock is balance.OrdinaryStall for a front end, and ends before the default prefill timeout.
 	ordinaryBlock = 110 * time.Second
 	// admissionTime is how long an ordinary request takes from the gate to the engine.
 	admissionTime = 50 * time.Millisecond
@@ -286,7 +283,7 @@ func (s *Server) describeStall(report *balance.Report, status InstanceStatus, no
 	if report.Unsure {
 		suspects = append(suspects, found.oldest)
 	}
-	if now.Sub(found.since) < ordinaryStall {
+	if now.Sub(found.since) < balance.OrdinaryStall {
 		suspects = append(suspects, found.admitted)
 	}
 	if status.Suspicion.Unresponsive > 0 && now.Sub(found.since) < ordinaryBlock {
