@@ -138,7 +138,8 @@ func (e *engine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	switch {
 	case r.URL.Path == "/v1/models":
-		fmt.Fprintf(w, `{"data":[{"id":%q,"max_model_len":100000},{"id":"a"},{"id":"b"}]}`, baseModel)
+		const adapters = `{"id":"a","parent":%[1]q},{"id":"b","parent":%[1]q}`
+		fmt.Fprintf(w, `{"data":[{"id":%[1]q,"max_model_len":100000},`+adapters+`]}`, baseModel)
 	case kind == chatServer && r.URL.Path == "/api/chat": // gates use it only to render prompts
 		e.change(func() { e.asked = time.Now() })
 		_ = json.NewEncoder(w).Encode(map[string]any{"_debug_info": map[string]string{"rendered_template": q.text()}})

@@ -71,10 +71,12 @@ type Report struct {
 	// PriorityOrder is nil unless the server has reported one. Release 0.5.0 does not send it.
 	PriorityOrder *servers.PriorityOrder `json:"priority_order,omitempty"`
 	// Yields is set if some of its requests have less than the default priority. Release 0.5.0 sends
-	// neither this field nor the next four.
+	// neither this field nor the next five.
 	Yields bool `json:"yields,omitempty"`
 	// Queued estimates how many of the Running requests wait at the server.
 	Queued int `json:"queued,omitempty"`
+	// OtherAdapters is how many of the Running requests may have to wait for their adapter.
+	OtherAdapters int `json:"other_adapters,omitempty"`
 	// MostSeated is Window.MostSeated. It is 0 for a server without gauges.
 	MostSeated int `json:"most_seated,omitempty"`
 	// Seats is Window.Seats.
@@ -154,12 +156,14 @@ func Even(servers []Server) {
 		if bySize {
 			return float64(s.Running) / float64(s.size(largest))
 		}
-		if s.Mixed {
-			return (float64(s.Running) - mayBePassed*float64(min(s.Queued, s.Running))) / s.Weight
-		}
-		return float64(s.Running) / s.Weight
+		return (float64(s.Running) - s.passable()) / s.Weight
 	}
 	slices.SortStableFunc(servers, func(a, b Server) int { return cmp.Compare(load(a), load(b)) })
+}
+
+// passable is the part of the server's load that does not delay a new request.
+func (s Server) passable() float64 {
+	return mayBePassed * float64(min(s.OtherAdapters, s.Queued, s.Running))
 }
 
 // provenSeats is how many requests the server is known to run at once. Its gate's count is the second
@@ -182,17 +186,19 @@ func Spill(servers []Server) {
 }
 
 // share is the part of the servers' load that s should have: by capacity if all are known, or else
-// by weight.
+// by weight. What new requests can pass is not shared out.
 func share(servers []Server, s Server) float64 {
 	size := func(s Server) float64 { return s.penalized(float64(s.Capacity)) }
 	if !capacitiesKnown(servers) {
 		size = func(s Server) float64 { return s.penalized(s.Weight) }
 	}
 	total := 0.0
+	load := 0.0
 	for _, other := range servers {
+		load += float64(other.Running) - other.passable()
 		total += size(other)
 	}
-	return float64(Load(servers)) * size(s) / total
+	return load*size(s)/total + s.passable()
 }
 
 func capacitiesKnown(servers []Server) bool {

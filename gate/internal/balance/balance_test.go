@@ -95,16 +95,26 @@ func TestEven_AGuessedWindowDoesNotMakeAServerLarger(t *testing.T) {
 	}
 }
 
+func TestLimit_AConversationLeavesAQueueThatItCannotPass(t *testing.T) {
+	passable := Report{Mixed: true, Running: 7, Queued: 3, OtherAdapters: 3}
+	servers := three(Report{Mixed: true, Running: 6, Queued: 2}, passable, passable)
+	for i, wantFull := range []bool{true, false, false} {
+		if limit := Limit(servers, servers[i]); (servers[i].Running >= limit) != wantFull {
+			t.Errorf("%s runs %d requests and has the limit %d", servers[i].Node, servers[i].Running, limit)
+		}
+	}
+}
+
 func TestEven_RequestsPassThoseThatWaitForAnAdapter(t *testing.T) {
-	for mixed, want := range map[bool]string{false: "a", true: "b"} {
+	for others, want := range map[int]string{0: "a", 1: "a", 4: "b"} {
 		servers := three(
-			Report{Mixed: mixed, Running: 5, Queued: 1},
-			Report{Mixed: mixed, Running: 6, Queued: 4},
-			Report{Mixed: mixed, Running: 20, Queued: 19},
+			Report{Mixed: true, OtherAdapters: others, Running: 5, Queued: 1},
+			Report{Mixed: true, OtherAdapters: others, Running: 6, Queued: 4},
+			Report{Mixed: true, OtherAdapters: others, Running: 20, Queued: 19},
 		)
 		Even(servers)
 		if servers[0].Node != want {
-			t.Errorf("with adapters: %v: %s is first, want %s", mixed, servers[0].Node, want)
+			t.Errorf("with %d requests for other adapters, %s is first, want %s", others, servers[0].Node, want)
 		}
 	}
 }

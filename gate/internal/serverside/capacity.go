@@ -132,6 +132,11 @@ func (s *Server) detectOffer(ctx context.Context, channel upstream.Channel) {
 	if err == nil && status == http.StatusOK {
 		offer := balance.ReadOffer(body)
 		s.offer.Store(&offer)
+
+		baseModels := readBaseModels(body)
+		s.slots.mu.Lock()
+		s.slots.baseModels = baseModels
+		s.slots.mu.Unlock()
 	}
 }
 

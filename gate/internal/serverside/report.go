@@ -97,6 +97,7 @@ func (s *Server) adjustWindow(report *balance.Report, now time.Time) {
 		report.Capacity = 0
 		report.Window = 0
 		report.Mixed = true
+		report.OtherAdapters = s.slots.otherAdapters
 	case !fixed && learnedIsTighter:
 		report.Window = learned
 		report.Seats = s.slots.window.Seats

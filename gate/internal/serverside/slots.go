@@ -48,6 +48,10 @@ type slots struct {
 	senders balance.Clients
 	// lastMixed is when the server last had requests for several models.
 	lastMixed time.Time
+	// baseModels are the names that the server lists, without its adapters.
+	baseModels []string
+	// otherAdapters is balance.Report.OtherAdapters.
+	otherAdapters int
 	// yields is set if one of its requests has less than the default priority.
 	yields bool
 	// unlimited is balance.Report.Unlimited.
@@ -238,6 +242,7 @@ func (s *Server) observeWork(running []*exchange.Attempt, now time.Time) {
 	}
 	s.observeStall(now, status, waiting)
 	s.slots.yields = yields
+	s.slots.otherAdapters = countOtherAdapters(running, s.slots.baseModels)
 	s.slots.unlimited = unlimited
 	if mixed {
 		s.slots.lastMixed = now
@@ -245,25 +250,6 @@ func (s *Server) observeWork(running []*exchange.Attempt, now time.Time) {
 	s.slots.mu.Unlock()
 
 	s.updateWindow(now)
-}
-
-// namesSeveralModels reports whether the attempts that run a model name more than one, as they do
-// with adapters.
-func namesSeveralModels(running []*exchange.Attempt) bool {
-	first := ""
-	for _, attempt := range running {
-		info := &attempt.Request.Info
-		if !info.RunsModel || info.ModelName == "" {
-			continue
-		}
-		if first == "" {
-			first = info.ModelName
-		}
-		if info.ModelName != first {
-			return true
-		}
-	}
-	return false
 }
 
 // updateWindow gives the window the latest health check, and starts a probe if the window may be
