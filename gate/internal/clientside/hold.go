@@ -104,7 +104,7 @@ func (g *Gate) awaitCooldown(ctx context.Context, call *call, failure *protocol.
 // which an SDK would also try. A spare counts, although its start is not known yet at the loss.
 func (g *Gate) hasThirdServer(call *call) bool {
 	const lostServers = 2
-	inLargerPool := call.balancing != nil && g.pools[call.Group].mostMembers.Load() > lostServers
+	inLargerPool := call.balancing != nil && g.pools[call.Group].usualSize.Load() > lostServers
 	return inLargerPool || g.cfg.Cluster.Primary(call.Group).HasSpare
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/balance"
+	"github.com/hastate/hastate/gate/internal/routing"
 	"github.com/hastate/hastate/internal/base/retry"
 )
 
@@ -22,10 +23,23 @@ const (
 	recoveryTime = 2 * time.Minute
 )
 
+// updateUsualSize records that the pool has had so many servers for the time elapsed. One that stays
+// away for longer than a start may take is no longer expected: it was removed, or is a spare.
+func (p *pool) updateUsualSize(present int, elapsed time.Duration) {
+	if present == 0 {
+		return
+	}
+	p.smallerFor += elapsed
+	if int64(present) >= p.usualSize.Load() || p.smallerFor > routing.MaxStartWait {
+		p.usualSize.Store(int64(present))
+		p.smallerFor = 0
+	}
+}
+
 // isRecovering reports whether more servers are expected after an outage. What the present ones
 // cannot run then waits at the gate.
 func (p *pool) isRecovering(now time.Time, present int) bool {
-	return int64(present) < p.mostMembers.Load() && now.Sub(time.Unix(0, p.outageEnded.Load())) < recoveryTime
+	return int64(present) < p.usualSize.Load() && now.Sub(time.Unix(0, p.outageEnded.Load())) < recoveryTime
 }
 
 // endOutage is called by a held request whose pool has a server again. If nothing shows how many
@@ -44,7 +58,7 @@ func (g *Gate) endOutage(ctx context.Context, group string) {
 	retry.PollFor(ctx, returnSkew, queuedInterval, func() bool {
 		pool.poll(queuedInterval, queuedInterval)
 		servers := pool.servers()
-		enough := len(servers) >= min(held, int(pool.mostMembers.Load()))
+		enough := len(servers) >= min(held, int(pool.usualSize.Load()))
 		return enough || !slices.ContainsFunc(servers, mayOverflow)
 	})
 }

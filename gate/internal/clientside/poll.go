@@ -105,6 +105,7 @@ func (p *pool) refresh(now time.Time) (active bool) {
 
 	servers := p.servers()
 	p.pollRound(servers, active)
+	p.updateUsualSize(len(servers), elapsed)
 	p.updateAverageLoad(balance.Load(servers)+queued, elapsed)
 	return active
 }
@@ -165,7 +166,6 @@ func (p *pool) updateKnown(members []string) {
 		}
 	}
 	p.known = known
-	p.mostMembers.Store(max(p.mostMembers.Load(), int64(len(members))))
 }
 
 // pollRunning polls a server at which this gate has attempts. It does so more often if one of the

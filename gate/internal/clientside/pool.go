@@ -45,19 +45,21 @@ type pool struct {
 	upgraded balance.Versions
 	// cursor is where the next sweep of a large pool begins.
 	cursor atomic.Int64
-	// mostMembers is the largest size that the pool has had. A server leaves it while it restarts.
-	mostMembers atomic.Int64
+	// usualSize is the most servers that have lately worked at once. It includes those that restart.
+	usualSize atomic.Int64
 	// outageEnded is when a held request last got a server after an outage, in Unix nanoseconds.
 	outageEnded atomic.Int64
 	// sessionTurn counts the sessions, which go to the servers in turn.
 	sessionTurn atomic.Uint64
 
-	// Only the watcher uses the next three fields.
+	// Only the watcher uses the next four fields.
 
 	// refreshed is the time of the latest round of polls.
 	refreshed time.Time
 	// localIsFirst is set if this node had the first server at that time.
 	localIsFirst bool
+	// smallerFor is how long the pool has had servers since it last had its usualSize.
+	smallerFor time.Duration
 	// known has the members at that time, with their model versions.
 	known map[string]string
 
