@@ -218,7 +218,7 @@ func (g *Gate) beforeSend(call *call, dest target, req *http.Request) *protocol.
 	}
 
 	if call.resuming() {
-		return call.stream.prepare(dest, req)
+		return g.prepareContinuation(call, dest, req)
 	}
 	return call.CheckServerKey(req, func(req *http.Request) upstream.Channel { return g.sideChannel(dest, req) })
 }

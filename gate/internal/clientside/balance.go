@@ -5,6 +5,7 @@ package clientside
 import (
 	"crypto/rand"
 	"encoding/hex"
+	"net/http"
 	"slices"
 	"time"
 
@@ -106,6 +107,23 @@ func (g *Gate) assign(call *call, node string, servers []balance.Server) target 
 		}
 	}
 	return g.pools[call.Group].target(node)
+}
+
+// prepareContinuation gives req its body, which takes several round trips. If the server's window
+// grows meanwhile, so does the request's limit. A refusal would put it behind requests that came later.
+func (g *Gate) prepareContinuation(call *call, dest target, req *http.Request) *protocol.Failure {
+	if !dest.balanced || dest.local != nil {
+		return call.stream.prepare(dest, req)
+	}
+
+	pool := g.pools[call.Group]
+	before := pool.window(dest.node)
+	failure := call.stream.prepare(dest, req)
+	if state := call.balancing; before > 0 && state.Limit >= before {
+		state.Limit += max(0, pool.window(dest.node)-before)
+		req.Header.Set(protocol.HeaderBalance, state.Encode(g.cfg.Node))
+	}
+	return failure
 }
 
 // pick returns the first of the ordered servers that may have room, and sets Limit and choice. If

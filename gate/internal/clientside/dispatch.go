@@ -136,6 +136,19 @@ func (p *pool) hasRoom(servers []balance.Server) bool {
 	return slices.ContainsFunc(servers, func(s balance.Server) bool { return s.Window == 0 || s.Running < s.Window })
 }
 
+// window returns the window that applies to this gate at a node, or 0 if none does.
+func (p *pool) window(node string) int {
+	servers := p.servers()
+	i := indexOfNode(servers, node)
+	if i < 0 {
+		return 0
+	}
+	p.queue.mu.Lock()
+	defer p.queue.mu.Unlock()
+	p.adjustReports(servers)
+	return servers[i].Window
+}
+
 // serversFor returns the servers with the loads and windows that apply to a request. It also notes
 // the request's standing, and its client as one that competes for the pool.
 func (p *pool) serversFor(call *call) []balance.Server {
