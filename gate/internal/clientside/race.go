@@ -133,8 +133,8 @@ func (c *call) escape(attempt *exchange.Attempt, cause error, terms raceTerms) b
 		return false
 	}
 	// The budget is for a stream whose own prompt may be what stalls each server.
-	cameAfterStall := betweenServers && c.foundStalled.Load()
-	if !cameAfterStall && !c.budget.SpendEscape() {
+	isBystander := betweenServers && (c.foundStalled.Load() || c.awaitsProbe.Load())
+	if !isBystander && !c.budget.SpendEscape() {
 		return false
 	}
 	attempt.Cancel(movedError{cause})

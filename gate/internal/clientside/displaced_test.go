@@ -1,0 +1,175 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package clientside
+
+import (
+	"context"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hastate/hastate/gate/internal/balance"
+	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/gate/internal/exchange"
+	"github.com/hastate/hastate/gate/internal/peers"
+	"github.com/hastate/hastate/gate/internal/protocol"
+	"github.com/hastate/hastate/gate/internal/routing"
+	"github.com/hastate/hastate/gate/internal/splice"
+	"github.com/hastate/hastate/internal/testutil/wait"
+)
+
+// newWaitingCall returns a balanced request that waits for n1, in a pool of n1 and n2 with the given
+// reports. It needs synctest.
+func newWaitingCall(t *testing.T, reports map[string]balance.Report) (*call, *pool) {
+	t.Helper()
+	request := newCall(t, new(cluster))
+	request.Config.Cluster.Live.Members = func(string) []string { return []string{"n1", "n2"} }
+	gates := peers.New(peers.Transport{Report: func(_ context.Context, node, _ string) (balance.Report, error) {
+		return reports[node], nil
+	}})
+	t.Cleanup(gates.Close)
+	p := &pool{cfg: request.Config, gates: gates, queue: newQueue()}
+	p.poll(0, 0)
+	synctest.Wait()
+
+	request.ID = "id"
+	request.Copies.InUse = &request.Config.Kept
+	request.gate.pools[""] = p
+	request.out = httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/", nil)
+	request.balancing = &balanceState{}
+	request.alternatives = &alternatives{}
+	_, _ = request.beginAttempt(t.Context(), p.target("n1"), http.MethodPost)
+	request.attempt.BeginWait(time.Now())
+	return request, p
+}
+
+// addStream makes a request a stream that is between two servers.
+func addStream(request *call) {
+	parsed := dialect.Chat.Parse([]byte(`{"stream":true,"messages":[{"role":"user","content":"Hello"}]}`))
+	var policy splice.Policy
+	request.stream = &resumable{gate: request.gate, call: request, request: parsed, splicer: splice.New(parsed, policy)}
+}
+
+func TestEscape_OnlyAPossibleCauseIsLimited(t *testing.T) {
+	for name, c := range map[string]struct{ foundStalled, awaitsProbe, leaves bool }{
+		"its prompt may stall the server": {},
+		"it came after the stall":         {foundStalled: true, leaves: true},
+		"its prompt is not sent yet":      {awaitsProbe: true, leaves: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			request, p := newWaitingCall(t, nil)
+			addStream(request)
+			request.gate.assign(
+				request,
+				"n1",
+				[]balance.Server{{Node: "n1", Report: balance.Report{Stalled: c.foundStalled}}},
+			)
+			request.awaitsProbe.Store(c.awaitsProbe)
+			request.budget.SpendEscape()
+
+			terms := raceTerms{
+				mayWait:     true,
+				canContinue: p.canContinue(balance.Report{}, []balance.Server{{Node: "n2"}}),
+			}
+			if left := request.escape(request.attempt, exchange.ErrStalled, terms); left != c.leaves {
+				t.Errorf("%s: it leaves a second server: %v", name, left)
+			}
+		})
+	}
+}
+
+func TestSuspect_WaitsForASecondServer(t *testing.T) {
+	named := balance.Causes("").With("id")
+	for name, c := range map[string]struct {
+		report balance.Report
+		// lastReport and failure are times since the request was sent.
+		lastReport, failure time.Duration
+		waits               bool
+	}{
+		"the server fails early":        {balance.Report{}, 6 * time.Second, 20 * time.Second, true},
+		"the gate misses its clearance": {balance.Report{}, 6 * time.Second, 30 * time.Second, false},
+		"it is named until the failure": {balance.Report{}, 29 * time.Second, 30 * time.Second, true},
+		"it is a long prompt":           {balance.Report{LongPrompt: named}, 6 * time.Second, time.Minute, true},
+		"the front end is blocked":      {balance.Report{Blocked: true}, 6 * time.Second, time.Minute, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			request, p := newWaitingCall(t, map[string]balance.Report{"n2": {Accepting: true}})
+			c.report.Causes = named
+			others := []balance.Server{{Node: "n2"}, {Node: "n3", Report: balance.Report{Blocked: true}}}
+
+			wait.Elapse(c.lastReport)
+			request.gate.raceStalled(p, "n1", []*exchange.Attempt{request.attempt}, time.Now(), c.report, others)
+			wait.Elapse(c.failure - c.lastReport)
+			request.gate.awaitSecondServer(t.Context(), request)
+			if held := request.Result.Held; (held > 0) != c.waits {
+				t.Errorf("%s: it waited for %v", name, held)
+			}
+		})
+	}
+}
+
+func TestContinuation_ItsLimitGrowsWithTheWindow(t *testing.T) {
+	for name, c := range map[string]struct {
+		limit, laterWindow int
+		want               string
+	}{
+		"the window grows":            {16, 100, "100"},
+		"the window shrinks":          {16, 5, "16"},
+		"an urgent request":           {32, 100, "116"},
+		"the share of a conversation": {4, 100, "4"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			reports := map[string]balance.Report{"n1": {Accepting: true, Window: 16}}
+			request, p := newWaitingCall(t, reports)
+			addStream(request)
+			request.balancing.Limit = c.limit
+			request.gate.setGateHeaders(request.out.Header, request, request.target)
+
+			// Preparing the continuation reads the server's version. A report comes at that moment.
+			request.Config.Cluster.Live.Model = func(_, _ string) string {
+				reports["n1"] = balance.Report{Accepting: true, Window: c.laterWindow}
+				p.poll(0, 0)
+				synctest.Wait()
+				return "v1"
+			}
+			failure := request.gate.beforeSend(request, request.target, request.out)
+			placement, _ := url.ParseQuery(request.out.Header.Get(protocol.HeaderBalance))
+			if failure != nil || placement.Get("limit") != c.want {
+				t.Errorf("%s: the limit is %s, want %s (%v)", name, placement.Get("limit"), c.want, failure)
+			}
+		})
+	}
+}
+
+func TestPool_ExpectsOnlyServersThatHaveLatelyWorkedTogether(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		reports := map[string]balance.Report{}
+		_, p := newWaitingCall(t, reports)
+		for _, step := range []struct {
+			name     string
+			n1, n2   bool
+			duration time.Duration
+			want     int64
+		}{
+			{"a spare replaces a member that is down", false, true, time.Minute, 1},
+			{"both work", true, true, time.Minute, 2},
+			{"both are down", false, false, 2 * routing.MaxStartWait, 2},
+			{"one is still starting", true, false, routing.MaxStartWait / 2, 2},
+			{"it stays away", true, false, routing.MaxStartWait, 1},
+		} {
+			reports["n1"] = balance.Report{Accepting: step.n1}
+			reports["n2"] = balance.Report{Accepting: step.n2}
+			for range step.duration / idleInterval {
+				wait.Elapse(idleInterval)
+				p.refresh(time.Now())
+				synctest.Wait()
+			}
+			if got := p.usualSize.Load(); got != step.want {
+				t.Errorf("%s: %d servers are expected, want %d", step.name, got, step.want)
+			}
+		}
+	})
+}
