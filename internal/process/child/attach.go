@@ -40,6 +40,7 @@ func (c *Child) Attach(cfg instance.Config) (instance.Instance, error) {
 		Instance: in,
 		child:    c,
 		passive:  len(cfg.Hooks.Promote) == 0 && !servers.Of(cfg.Kind).Generic,
+		polled:   cfg.Kind != instance.KindGRPC,
 		watchdog: watchdog.New(cfg),
 	}, nil
 }
@@ -49,6 +50,8 @@ type attached struct {
 	child *Child
 	// passive is set if a promotion tells the server nothing, so that only clients give it work.
 	passive bool
+	// polled is set unless the server reports its own status.
+	polled bool
 	// watchdog has observed nothing. Each life gets a copy.
 	watchdog watchdog.Watchdog
 
@@ -96,6 +99,9 @@ func (a *attached) Watch(ctx context.Context, report func(instance.Status)) erro
 			dog = a.watchdog
 			anew()
 		}
+		if a.pausesChecks(s) {
+			anew()
+		}
 		life = s.Life
 		now := a.awaitStart(s, a.view(seen, s))
 		report(now)
@@ -122,6 +128,15 @@ func (a *attached) Watch(ctx context.Context, report func(instance.Status)) erro
 		mu.Lock()
 		anew = stop
 		mu.Unlock()
+		if s, changed := a.child.State(); a.pausesChecks(s) {
+			stop()
+			select {
+			case <-changed:
+				continue
+			case <-ctx.Done():
+				return ctx.Err()
+			}
+		}
 		err := a.Instance.Watch(one, func(s instance.Status) {
 			mu.Lock()
 			defer mu.Unlock()
@@ -137,6 +152,11 @@ func (a *attached) Watch(ctx context.Context, report func(instance.Status)) erro
 		}
 	}
 }
+
+// pausesChecks reports whether the server must get no health checks, because it was told to stop.
+// llama-server then neither responds to an open request nor exits, and would keep its GPU until it is
+// killed.
+func (a *attached) pausesChecks(s State) bool { return a.polled && s.Phase == Ending && s.Ordered }
 
 // view is what the adapter has seen in the light of how the process stands.
 func (a *attached) view(seen instance.Status, s State) instance.Status {

@@ -38,6 +38,8 @@ type life struct {
 	// orders go to the keeper; closed, it is one to end everything.
 	orders  *os.File
 	reports *os.File
+	// terminate sends SIGTERM only once. A second one makes llama-server exit without cleaning up.
+	terminate sync.Once
 	// gone is closed when nothing is left.
 	gone chan struct{}
 	// output is what the server prints. released is closed when this process no longer reads the
@@ -260,7 +262,7 @@ func (c *Child) follow(l *life) (how *EndedError, released bool) {
 // ctx ends.
 func (l *life) end(ctx context.Context, grace time.Duration) error {
 	if grace > 0 {
-		l.signal(syscall.SIGTERM)
+		l.terminate.Do(func() { l.signal(syscall.SIGTERM) })
 		l.signal(syscall.SIGCONT) // one that is stopped does not hear the other
 		select {
 		case <-l.gone:
