@@ -126,7 +126,9 @@ func (r *run) arrived(at *engine, id int) {
 	hasAlternative := r.servable(r.clients[j.client], &j.model)
 	r.change(func() {
 		earlier := r.revealed[at.name]
-		r.revealed[at.name] = append(earlier, r.now())
+		if !j.vector || !r.spoilsOnlyText() {
+			r.revealed[at.name] = append(earlier, r.now())
+		}
 		detectable := len(earlier) >= telltaleAnswers && r.now() >= earlier[telltaleAnswers-1]+maxNeglect
 		if detectable && r.now() >= r.faults[0].at+detectionTime && hasAlternative {
 			r.misrouted[at.name]++
@@ -175,6 +177,11 @@ func (sc *scenario) wrongServers() (names []string) {
 // allWrong reports whether all servers become wrong, apart from the spares.
 func (sc *scenario) allWrong() bool { return len(sc.wrongServers()) == len(sc.hosts)-sc.spares.count }
 
+// spoilsOnlyText reports whether the wrong servers still give correct embeddings.
+func (sc *scenario) spoilsOnlyText() bool {
+	return sc.faults[0].kind == emptyAnswers || sc.faults[0].kind == repeatedToken
+}
+
 // needsRestart reports whether a restart cures the wrong servers, and another can serve meanwhile.
 func (sc *scenario) needsRestart() bool { return !sc.incurable && !sc.allWrong() }
 
@@ -209,7 +216,6 @@ func judgeHealth(r *run) []violation {
 	if r.faults[0].kind == serverErrors {
 		maxRestarts = child.DefaultCrashes + int(r.story[len(r.story)-1].at/child.DefaultWindow)
 	}
-	spoilsOnlyText := r.faults[0].kind == emptyAnswers || r.faults[0].kind == repeatedToken
 	for _, name := range wrong {
 		if got := r.misrouted[name]; got > 0 && 100*got >= maxWrongPercent*later {
 			report("a wrong server kept its requests", -1, "%s got %d of %d after its first minute", name, got, later)
@@ -218,7 +224,7 @@ func judgeHealth(r *run) []violation {
 		case r.incurable && kills > maxRestarts:
 			report("a wrong server was restarted again and again", -1, "%s, %d times", name, kills)
 		case len(r.revealed[name]) == 0 && r.faults[0].kind != serverErrors: // ordinary canaries show only errors
-		case spoilsOnlyText && !r.spoilers[name]: // it has written no text, as with only embeddings
+		case r.spoilsOnlyText() && !r.spoilers[name]: // it has written no text, as with only embeddings
 		case r.needsRestart() && kills == 0:
 			report("a wrong server was not restarted", -1, "a restart would cure %s", name)
 		}

@@ -76,7 +76,7 @@ type run struct {
 	// misrouted counts the requests that each wrong server got after its first minute, while a
 	// healthy one had room.
 	misrouted map[string]int
-	// revealed has when each server got requests while it was wrong.
+	// revealed has when each server got requests that could show that it is wrong.
 	revealed map[string][]time.Duration
 	// spoilers are the servers that have given a job an error or a wrong answer.
 	spoilers map[string]bool
