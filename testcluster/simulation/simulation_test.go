@@ -89,6 +89,7 @@ func TestRareSeeds(t *testing.T) {
 		"all clients of a slow server time out":                84449,
 		"a request stays on a hung engine":                     550423,
 		"a gate sleeps while its request is a suspect":         550467,
+		"the previous process has filled a server":             610245,
 		"only canaries reach a hung engine":                    83833,
 		"a canary passes beside a hung engine":                 84354,
 		"the front end blocks during a silence":                83926,

@@ -36,7 +36,7 @@ type balanceState struct {
 	protocol.Placement
 	// key determines the order in which the request prefers the servers.
 	key balance.Key
-	// full are the nodes that have refused the request for lack of room.
+	// full are the nodes that have refused the request for lack of room, the latest last.
 	full []string
 	// choice says why the request has its current target. It is a metric label.
 	choice string
@@ -182,9 +182,16 @@ func (s *balanceState) mayFit(server balance.Server) bool {
 
 // noteFull records that a node has refused the request for lack of room.
 func (s *balanceState) noteFull(node string) {
-	if !slices.Contains(s.full, node) {
-		s.full = append(s.full, node)
-	}
+	others := slices.DeleteFunc(s.full, func(other string) bool { return other == node })
+	s.full = slices.Concat(others, []string{node})
+}
+
+// leastRecentlyFull returns the first of the servers that has not refused the request, or else the one
+// whose refusal is the oldest.
+func (s *balanceState) leastRecentlyFull(servers []balance.Server) balance.Server {
+	return slices.MinFunc(servers, func(a, b balance.Server) int {
+		return slices.Index(s.full, a.Node) - slices.Index(s.full, b.Node)
+	})
 }
 
 // refusedAsFull reports whether the latest attempt failed only because its server in the pool is

@@ -111,6 +111,11 @@ func (p *pool) grant(servers []balance.Server, eligible func(*ticket) bool, open
 			continue
 		}
 		server := choices[0]
+		if next.call.balancing.Waited {
+			// A server may keep refusing although it seems to have room. After a reload, it counts the
+			// previous process's requests as this gate's own.
+			server = next.call.balancing.leastRecentlyFull(choices)
+		}
 		if server.Window == 0 && next.call.balancing.Conversation != "" {
 			// Without a window, the request will wait in a server's own queue. Choose the one that
 			// the conversation prefers, unless that is overloaded.
