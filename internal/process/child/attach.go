@@ -86,7 +86,7 @@ func (a *attached) Watch(ctx context.Context, report func(instance.Status)) erro
 	seen := instance.Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Reason: "no response yet"}
 	var life uint64 // the newest
 	dog := a.watchdog
-	anew := func() {} // ends what watches the life before
+	stopChecks := func() {} // ends the current health checks
 	tell := func() <-chan struct{} {
 		s, changed := a.child.State()
 		if s.Life != life && life != 0 {
@@ -97,10 +97,10 @@ func (a *attached) Watch(ctx context.Context, report func(instance.Status)) erro
 				Reason: "the model server was restarted",
 			}
 			dog = a.watchdog
-			anew()
+			stopChecks()
 		}
 		if a.pausesChecks(s) {
-			anew()
+			stopChecks()
 		}
 		life = s.Life
 		now := a.awaitStart(s, a.view(seen, s))
@@ -126,7 +126,7 @@ func (a *attached) Watch(ctx context.Context, report func(instance.Status)) erro
 	for {
 		one, stop := context.WithCancel(ctx)
 		mu.Lock()
-		anew = stop
+		stopChecks = stop
 		mu.Unlock()
 		if s, changed := a.child.State(); a.pausesChecks(s) {
 			stop()
