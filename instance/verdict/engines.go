@@ -140,7 +140,7 @@ func (j *Judge) engineFailure() string {
 	if name == "" || still < j.limits.Prefill || !j.engineHangs(j.engineStates()[name]) {
 		return ""
 	}
-	return fmt.Sprintf("engine %s made no progress for %v, %s", name, j.limits.Prefill, overPrompt)
+	return fmt.Sprintf("engine %s made no progress for %v, %s", name, still.Truncate(j.limits.Prefill), overPrompt)
 }
 
 // hasIdleEngine reports whether one of several engines has no requests, and is not stuck.

@@ -318,7 +318,7 @@ func TestJudge_ARequestStaysOnAHungEngine(t *testing.T) {
 			}
 			g.pass(prefill, firstEngineWorks)
 			if c.fails {
-				g.want(t, stFailed, "engine 1 made no progress")
+				g.want(t, stFailed, "engine 1 made no progress for "+(5*prefill).String())
 			} else {
 				g.want(t, stReady, "")
 			}
