@@ -211,6 +211,11 @@ func AnyMixed(servers []Server) bool {
 	return slices.ContainsFunc(servers, func(s Server) bool { return s.Mixed })
 }
 
+// AnyShared reports whether another gate has sent requests to one of the servers lately.
+func AnyShared(servers []Server) bool {
+	return slices.ContainsFunc(servers, func(s Server) bool { return s.Shared })
+}
+
 // Load is the number of requests on all servers.
 func Load(servers []Server) (n int) {
 	for _, s := range servers {

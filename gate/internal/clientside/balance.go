@@ -97,6 +97,7 @@ func (g *Gate) assign(call *call, node string, servers []balance.Server) target 
 	state.Yields = call.standing.yields
 	i := indexOfNode(servers, node)
 	call.foundStalled.Store(i >= 0 && servers[i].Stalled)
+	call.foundReduced.Store(g.pools[call.Group].reduced.Load())
 
 	// The best of the other servers is the one whose cache is worth warming.
 	state.Second = ""

@@ -76,6 +76,8 @@ type call struct {
 	suspicionEnds atomic.Int64
 	// foundStalled is set if the latest server of the pool had stalled before it got the request.
 	foundStalled atomic.Bool
+	// foundReduced is set if the pool then had fewer servers than usual.
+	foundReduced atomic.Bool
 	// awaitsProbe is set while its stream waits to learn what the next server can continue.
 	awaitsProbe atomic.Bool
 

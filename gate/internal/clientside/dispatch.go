@@ -172,8 +172,7 @@ func (p *pool) serversFor(call *call) []balance.Server {
 // apply to this gate. The caller holds queue.mu.
 func (p *pool) adjustReports(servers []balance.Server) {
 	now := time.Now()
-	competing := p.queue.clients.Several(now) ||
-		slices.ContainsFunc(servers, func(s balance.Server) bool { return s.Shared })
+	competing := p.queue.clients.Several(now) || balance.AnyShared(servers)
 	awaitsServers := p.isRecovering(now, len(servers))
 	hasAdapters := balance.AnyMixed(servers)
 

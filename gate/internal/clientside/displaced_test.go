@@ -111,6 +111,63 @@ func TestSuspect_WaitsForASecondServer(t *testing.T) {
 	}
 }
 
+func TestDrain_APossibleCauseStaysOnABlockedServer(t *testing.T) {
+	works := balance.Server{Node: "n2"}
+	blocked := balance.Server{Node: "n3", Report: balance.Report{Blocked: true}}
+	for name, c := range map[string]struct {
+		blocked bool
+		others  []balance.Server
+		leaves  bool
+	}{
+		"its server responds":     {false, []balance.Server{works}, true},
+		"one other server":        {true, []balance.Server{works}, false},
+		"only one other responds": {true, []balance.Server{works, blocked}, false},
+		"two other servers":       {true, []balance.Server{works, {Node: "n3"}}, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			request, p := newWaitingCall(t, nil)
+			request.resendAllowed = true
+			request.Info.Streams = true
+
+			p.leaveDraining([]*exchange.Attempt{request.attempt}, balance.Report{Blocked: c.blocked}, c.others)
+			if left := request.Cause() != nil; left != c.leaves {
+				t.Errorf("%s: it has left: %v", name, left)
+			}
+		})
+	}
+}
+
+func TestPool_FollowsTheLoadOfOtherGatesBetweenRequests(t *testing.T) {
+	for name, c := range map[string]struct {
+		shared  bool
+		pause   time.Duration
+		follows bool
+	}{
+		"a pause in a chat": {true, 15 * time.Second, true},
+		"no other gate":     {false, 15 * time.Second, false},
+		"an idle gate":      {true, time.Minute, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			reports := map[string]balance.Report{}
+			_, p := newWaitingCall(t, reports)
+			p.lastUsed.Store(time.Now().UnixNano())
+
+			// The load grows by one in each round.
+			missed := 0
+			for load := range int(c.pause / reportInterval) {
+				reports["n2"] = balance.Report{Accepting: true, Shared: c.shared, Running: load}
+				wait.Elapse(reportInterval)
+				p.refresh(time.Now())
+				synctest.Wait()
+				missed = max(missed, load-p.report("n2").Running)
+			}
+			if follows := missed <= 1; follows != c.follows {
+				t.Errorf("%s: its report was up to %d rounds old", name, missed)
+			}
+		})
+	}
+}
+
 func TestContinuation_ItsLimitGrowsWithTheWindow(t *testing.T) {
 	for name, c := range map[string]struct {
 		limit, laterWindow int

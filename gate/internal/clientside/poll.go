@@ -21,6 +21,9 @@ const (
 	reportInterval = 250 * time.Millisecond
 	// idleInterval applies once the gate has had no request for that long.
 	idleInterval = 5 * time.Second
+	// sharedIdleAfter replaces that time if other gates use the pool too. Only polls show their load,
+	// and the next request of a chat needs to know it.
+	sharedIdleAfter = 30 * time.Second
 	// statusInterval is the longest interval at a gate that reports the pool's problems.
 	statusInterval = 15 * time.Second
 )
@@ -77,8 +80,12 @@ func (p *pool) pollMember(node string, shortest, longest time.Duration) (started
 
 // inUse reports whether this gate has had a request for the pool lately, or has one queued.
 func (p *pool) inUse(now time.Time) bool {
-	idleFor := time.Duration(now.UnixNano() - p.lastUsed.Load())
-	return idleFor < idleInterval || p.queue.length() > 0
+	return p.idleFor(now) < idleInterval || p.queue.length() > 0
+}
+
+// idleFor returns the time since a request last chose a server.
+func (p *pool) idleFor(now time.Time) time.Duration {
+	return time.Duration(now.UnixNano() - p.lastUsed.Load())
 }
 
 // refresh is the watcher's round: it serves the queue, polls the members, and updates the average
@@ -104,7 +111,8 @@ func (p *pool) refresh(now time.Time) (active bool) {
 	p.refreshed = now
 
 	servers := p.servers()
-	p.pollRound(servers, active)
+	followsOthers := p.idleFor(now) < sharedIdleAfter && balance.AnyShared(servers)
+	p.pollRound(servers, active || followsOthers)
 	p.updateUsualSize(len(servers), elapsed)
 	p.updateAverageLoad(balance.Load(servers)+queued, elapsed)
 	return active

@@ -47,6 +47,8 @@ type pool struct {
 	cursor atomic.Int64
 	// usualSize is the most servers that have lately worked at once. It includes those that restart.
 	usualSize atomic.Int64
+	// reduced is set while fewer than those work.
+	reduced atomic.Bool
 	// outageEnded is when a held request last got a server after an outage, in Unix nanoseconds.
 	outageEnded atomic.Int64
 	// sessionTurn counts the sessions, which go to the servers in turn.

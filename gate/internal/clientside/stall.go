@@ -40,7 +40,7 @@ func (g *Gate) raceStalled(
 		minWait = balance.StallTime // a request that has just come may well be running
 	}
 	othersAreFull := !pool.hasRoom(others)
-	responding := only(slices.Clone(others), func(s balance.Server) bool { return !s.Blocked })
+	responding := countResponding(others)
 	g.race(running, now, attempts.Stalled, raceTerms{
 		minWait:     minWait,
 		mayWait:     true,
@@ -53,7 +53,7 @@ func (g *Gate) raceStalled(
 
 			// A request that may be the cause would stall the next server too. Unless the stall is
 			// certain, it may also just take that long.
-			nextIsNeeded := len(responding) <= 1 || (othersAreFull && report.LongPrompt.Has(call.ID))
+			nextIsNeeded := responding <= 1 || (othersAreFull && report.LongPrompt.Has(call.ID))
 			stays := isSuspect && (nextIsNeeded || report.Unsure)
 			call.suspicionEnds.Store(suspicionEnd(attempt, report, now))
 			call.suspected.Store(stays)
@@ -73,6 +73,11 @@ func (g *Gate) raceStalled(
 	})
 }
 
+// countResponding returns the number of servers that are not blocked.
+func countResponding(servers []balance.Server) int {
+	return len(only(slices.Clone(servers), func(s balance.Server) bool { return !s.Blocked }))
+}
+
 // suspicionEnd returns the value of call.suspicionEnds for an attempt that a report names as a cause.
 // The server stops naming an ordinary request, but a gate misses that while its link is down.
 func suspicionEnd(attempt *exchange.Attempt, report balance.Report, now time.Time) int64 {
@@ -87,6 +92,13 @@ func (c *call) hasOutput() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.attempt.Outputs() > 0
+}
+
+// hasDelivered reports whether the request is a stream whose client has had output from any server.
+func (c *call) hasDelivered() bool {
+	stream, unlock := c.lockWithStream()
+	defer unlock()
+	return stream != nil && stream.splicer.Delivered()
 }
 
 // raceSilentStreams starts second attempts for the streams that have had output and then none, at a
@@ -160,17 +172,16 @@ func (c *call) mayRaceInQueue(attempt *exchange.Attempt, now time.Time) bool {
 	return attempt == c.attempt && c.isDisplacedStream() && canRace && c.allowance().MayRaceStall(now)
 }
 
-// isDisplacedStream reports whether the request is a stream that has come from another server, with
-// output or after a failure, and has only the headers from its current one. The caller holds the locks
-// of lockWithStream.
+// isDisplacedStream reports whether the request is a stream that has only the headers from its server,
+// and is there because another has failed or left. The caller holds the locks of lockWithStream.
 func (c *call) isDisplacedStream() bool {
 	if c.stream == nil || !c.stream.active || c.attempt.Outputs() > 0 {
 		return false
 	}
 
 	// A long prompt that no server has answered may be running, and be the reason for the queue.
-	lostShortPrompt := c.allowance().HasLost() && c.Length < balance.MinLongPrompt
-	return c.stream.splicer.Delivered() || lostShortPrompt
+	metFailure := c.allowance().HasLost() || c.foundReduced.Load()
+	return c.stream.splicer.Delivered() || (metFailure && c.Length < balance.MinLongPrompt)
 }
 
 // awaitSecondServer keeps a request from the last working server, if its own has failed while the

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/attempts"
+	"github.com/hastate/hastate/gate/internal/balance"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/protocol"
 )
@@ -243,8 +244,21 @@ func (g *Gate) checkMember(pool *pool, server attempts.Server, running []*exchan
 	case report.Stalled:
 		g.raceStalled(pool, node, running, now, report, others)
 	default: // it is draining
-		event := exchange.Event{Event: attempts.Withdrawing, CanContinue: pool.canContinue(report, others)}
-		g.cfg.Attempts.Raise(server, event)
+		pool.leaveDraining(running, report, others)
+	}
+}
+
+// leaveDraining moves the requests off a draining server that can continue on one of others. If the
+// server is blocked, each request without output may be the cause, and must not block the last one.
+func (p *pool) leaveDraining(running []*exchange.Attempt, report balance.Report, others []balance.Server) {
+	event := exchange.Event{Event: attempts.Withdrawing, CanContinue: p.canContinue(report, others)}
+	protectsLast := report.Blocked && countResponding(others) <= 1
+	for _, attempt := range running {
+		call := callOf(attempt.Request)
+		if protectsLast && call != nil && !call.hasDelivered() {
+			continue
+		}
+		attempt.Request.Owner.Handle(attempt, event)
 	}
 }
 
