@@ -40,6 +40,8 @@ type subject struct {
 	whose string
 }
 
+const longerPause = "a longer pause"
+
 // feelings are the times that a client notices about a job that got its answer.
 var feelings = []struct {
 	rule        string
@@ -47,7 +49,7 @@ var feelings = []struct {
 	of          func(*result) time.Duration
 }{
 	{"a later first token", true, (*result).timeToFirstToken},
-	{"a longer pause", true, (*result).longestPause},
+	{longerPause, true, (*result).longestPause},
 	{"a longer wait", false, func(r *result) time.Duration { return r.last().ended - r.calls[0].began }},
 }
 
@@ -135,6 +137,9 @@ func compare(gated, twin *run) map[subject]figure {
 		figures[subject{"more timeouts", key}] = compareTimeouts(jobs, gated, twin)
 	}
 	figures[subject{"more crashes", "all servers"}] = compareCrashes(gated, twin)
+	if gated.blackout || twin.blackout {
+		figures[subject{"more failures", "all requests"}] = compareFailures(gated, twin)
+	}
 	if !gated.healthy() {
 		return figures
 	}
@@ -205,9 +210,13 @@ func compareTimes(figures map[subject]figure, whose string, jobs []int, gated, t
 			if !healthy || gated.jobs[id].conversation > 0 {
 				allowance += gated.engine.step
 			}
-			// A declared capacity lets a request go only when another has ended, so it misses a step.
-			if healthy && gated.engine.declared && gated.engine.kind == vllmServer && got.metFullPool {
+			if healthy && gated.seatsMissAStep() && got.metFullPool {
 				allowance += gated.engine.step
+			}
+			// A resumed stream pauses while its prompt is sent and read. If the twin's request has failed
+			// without output, it spends that time before its first token instead.
+			if feeling.rule == longerPause && got.disturbed > 0 && direct.failedWithoutOutput() {
+				allowance += direct.last().firstToken - direct.last().began
 			}
 			each = append(each, figure{
 				gated:   feeling.of(got).Seconds(),
@@ -226,16 +235,55 @@ func compareTimes(figures map[subject]figure, whose string, jobs []int, gated, t
 	}
 }
 
+// seatsMissAStep reports whether a seat is empty for one step between two requests. A declared
+// capacity lets a request go only when another has ended, and the twin ignores it on vLLM.
+func (sc *scenario) seatsMissAStep() bool { return sc.engine.declared && sc.engine.kind == vllmServer }
+
+// missedSteps is the most that this delays a request: one step for each that shares its seat.
+func (sc *scenario) missedSteps() time.Duration {
+	pending := 0
+	for _, c := range sc.clients {
+		pending += c.concurrency
+	}
+	seats := sc.engine.seats * (len(sc.hosts) - sc.spares.count)
+	if !sc.healthy() || !sc.seatsMissAStep() || pending <= seats {
+		return 0
+	}
+	return sc.engine.step * time.Duration(pending) / time.Duration(seats)
+}
+
 func compareTimeouts(jobs []int, gated, twin *run) (f figure) {
+	missed := gated.missedSteps()
 	for _, id := range jobs {
 		if got := gated.results[id]; errors.Is(got.calls[0].err, errTimedOut) && got.unavoidable == 0 {
 			f.gated++
 		}
-		if direct := twin.results[id].calls[0]; direct.err != nil || direct.spoiled {
+		direct := twin.results[id].calls[0]
+		timeout := twin.clientOf(id).idleTimeout
+		justInTime := timeout > 0 && direct.firstToken-direct.began+missed > timeout-twin.haste
+		if direct.err != nil || direct.spoiled || justInTime {
 			f.direct++
 		}
 	}
 	f.limit = tolerance * f.direct
+	return f
+}
+
+// compareFailures counts the jobs whose first call has failed, apart from those that crash servers.
+func compareFailures(gated, twin *run) (f figure) {
+	for id, j := range gated.jobs {
+		if j.fatal {
+			continue
+		}
+		if got := gated.results[id].calls[0]; got.failed() {
+			f.gated++
+			f.example = id
+		}
+		if direct := twin.results[id].calls[0]; direct.failed() {
+			f.direct++
+		}
+	}
+	f.limit = f.direct
 	return f
 }
 

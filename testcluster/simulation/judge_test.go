@@ -63,8 +63,9 @@ func judgeRequests(gated, twin *run) (all []violation) {
 				report("failed beside a healthy server", id, "%v", c.err)
 			case gated.blackout && gated.crashesBeyondTwin(twin):
 			case twin.cutOff && gated.spares.count > 0: // judgeSpares knows whether one could come
-			case direct.calls[min(i, len(direct.calls)-1)].err == nil && !twin.blackout:
-				// Which requests meet a blackout is chance.
+			case twin.blackout, gated.blackout && c.lostServers >= len(gated.hosts):
+				// Which requests meet a blackout is chance, so compareFailures counts them over several runs.
+			case direct.calls[min(i, len(direct.calls)-1)].err == nil:
 				report("failed, but succeeds directly", id, "%v", c.err)
 			}
 		}

@@ -93,5 +93,8 @@ func (c *call) failed() bool {
 // last returns the job's last call.
 func (r *result) last() *call { return &r.calls[len(r.calls)-1] }
 
+// failedWithoutOutput reports whether the job's first call has failed before its first token.
+func (r *result) failedWithoutOutput() bool { return r.calls[0].failed() && r.calls[0].text == "" }
+
 // answered reports whether the job got its answer in the end.
 func (r *result) answered() bool { return r.last().err == nil && !r.last().spoiled }

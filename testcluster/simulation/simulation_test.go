@@ -139,6 +139,8 @@ func TestRareSeeds(t *testing.T) {
 		"all servers return together":                          511879,
 		"a stream dates a freeze":                              490152,
 		"a request comes well before a hang":                   510446,
+		"chats come just before servers return":                611433,
+		"a bystander loses both servers":                       450685,
 		"only one full server frees seats":                     371581,
 	} {
 		t.Run(name, func(t *testing.T) { simulate(t, seed) })

@@ -556,6 +556,8 @@ func TestRareSeeds_Spares(t *testing.T) {
 		"a new spare is blocked when a race begins":      460190,
 		"a request waits at a server that returns 500":   460196,
 		"a long prompt returns to its lost host":         500052,
+		"a blocked spare begins to drain":                620345,
+		"a chat pauses beside another gate's requests":   640438,
 		"a second attempt is on a leaving spare":         500351,
 	} {
 		t.Run(name, func(t *testing.T) { simulateSpares(t, seed) })
