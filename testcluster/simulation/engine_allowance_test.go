@@ -27,7 +27,8 @@ func (e *engine) noteSeat(q *sequence) {
 	e.run.change(func() {
 		job := &e.run.results[q.id]
 		job.seatedAt = [2]time.Time{job.seatedAt[1], time.Now()}
-		displaced := job.runs > 0 || job.disturbed > 0
+		serverWasMissing := q.arrived.Sub(e.run.reducedAt) <= maxNeglect+e.run.engine.lag
+		displaced := job.runs > 0 || job.disturbed > 0 || serverWasMissing
 		if q.stream && displaced && time.Since(q.arrived) >= stallNotice-e.run.roundTrip(q.id) {
 			job.leftLongQueue = time.Now()
 		}

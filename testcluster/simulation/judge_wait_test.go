@@ -157,6 +157,7 @@ func (r *run) sampleWaits() {
 	anyReachable := r.countServers(func(e *engine) bool { return e.http != nil && !e.unreachable }) > 0
 	verifying := r.countServers(func(e *engine) bool { return time.Since(e.asked) < s }) > 0
 	serving := r.countServers((*engine).serves)
+	working := r.countServers((*engine).works)
 	oneServes := serving == 1
 	free := make([]bool, len(r.clients))
 	for i, c := range r.clients {
@@ -170,6 +171,9 @@ func (r *run) sampleWaits() {
 	r.sampleUnavoidable(jobs, free, serving > 0)
 	r.blackout = r.blackout || !anyUp
 	r.cutOff = r.cutOff || !anyReachable
+	if working < len(r.hosts)-r.spares.count {
+		r.reducedAt = time.Now()
+	}
 	for id, at := range jobs {
 		w := &r.results[id]
 		if at.keptUntil.After(w.keptUntil) {
