@@ -270,12 +270,13 @@ func compareTimeouts(jobs []int, gated, twin *run) (f figure) {
 }
 
 // compareFailures counts the jobs whose first call has failed, apart from those that crash servers.
+// judgeHealth limits how many get their error from a wrong server.
 func compareFailures(gated, twin *run) (f figure) {
 	for id, j := range gated.jobs {
 		if j.fatal {
 			continue
 		}
-		if got := gated.results[id].calls[0]; got.failed() {
+		if got := gated.results[id].calls[0]; got.failed() && !got.spoiled {
 			f.gated++
 			f.example = id
 		}
