@@ -21,6 +21,8 @@ const (
 	minVariants = 4
 	// standardErrors is by how many of those a mean must exceed its limit to be more than chance.
 	standardErrors = 3
+	// holdTime is how long gates keep a request while no server works.
+	holdTime = 30 * s
 )
 
 // figure is one thing that clients feel, in one variant of a scenario. Less is better.
@@ -276,11 +278,16 @@ func compareFailures(gated, twin *run) (f figure) {
 		if j.fatal {
 			continue
 		}
-		if got := gated.results[id].calls[0]; got.failed() && !got.spoiled {
+		got, direct := gated.results[id].calls[0], twin.results[id].calls[0]
+		// An SDK can miss a whole outage while it waits on a dead connection.
+		twinHangs := gated.hasOutages(id) && !direct.failed() && direct.ended-direct.began > got.ended-got.began
+		gaveUpWaiting := !got.servable && got.ended-got.began >= holdTime
+		excused := got.spoiled || (twinHangs && gaveUpWaiting)
+		if got.failed() && !excused {
 			f.gated++
 			f.example = id
 		}
-		if direct := twin.results[id].calls[0]; direct.failed() {
+		if direct.failed() {
 			f.direct++
 		}
 	}
