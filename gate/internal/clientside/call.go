@@ -74,6 +74,8 @@ type call struct {
 	suspected atomic.Bool
 	// suspicionEnds is when that expires unless a report repeats it, in Unix nanoseconds.
 	suspicionEnds atomic.Int64
+	// wasSuspect is set once any server has named the request as a possible cause of a stall.
+	wasSuspect atomic.Bool
 	// foundStalled is set if the latest server of the pool had stalled before it got the request.
 	foundStalled atomic.Bool
 	// foundReduced is set if the pool then had fewer servers than usual.

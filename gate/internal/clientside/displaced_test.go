@@ -137,6 +137,26 @@ func TestDrain_APossibleCauseStaysOnABlockedServer(t *testing.T) {
 	}
 }
 
+func TestDrain_TheSuspectOfAnEarlierStallStays(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		request, p := newWaitingCall(t, nil)
+		request.resendAllowed = true
+		request.Info.Streams = true
+		running := []*exchange.Attempt{request.attempt}
+		others := []balance.Server{{Node: "n2"}}
+
+		wait.Elapse(balance.StallTime)
+		stalled := balance.Report{Causes: balance.Causes("").With(request.ID)}
+		request.gate.raceStalled(p, "n1", running, time.Now(), stalled, others)
+		endNeedlessRace(request.attempt, false) // as on a server that seems to work
+
+		p.leaveDraining(running, balance.Report{}, others)
+		if cause := request.Cause(); cause != nil {
+			t.Errorf("it has left for the last server: %v", cause)
+		}
+	})
+}
+
 func TestPool_FollowsTheLoadOfOtherGatesBetweenRequests(t *testing.T) {
 	for name, c := range map[string]struct {
 		shared  bool

@@ -50,6 +50,9 @@ func (g *Gate) raceStalled(
 		allows: func(call *call, attempt *exchange.Attempt) bool {
 			// Other requests may have the same ID, such as the gate's own for this stream.
 			isSuspect := attempt.Outputs() == 0 && report.Causes.Has(call.ID)
+			if isSuspect {
+				call.wasSuspect.Store(true)
+			}
 
 			// A request that may be the cause would stall the next server too. Unless the stall is
 			// certain, it may also just take that long.

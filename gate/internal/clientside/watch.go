@@ -248,14 +248,15 @@ func (g *Gate) checkMember(pool *pool, server attempts.Server, running []*exchan
 	}
 }
 
-// leaveDraining moves the requests off a draining server that can continue on one of others. If the
-// server is blocked, each request without output may be the cause, and must not block the last one.
+// leaveDraining moves the requests off a draining server that can continue on one of others. A request
+// without output is kept from the last server if it may have blocked this one, or stalled another.
 func (p *pool) leaveDraining(running []*exchange.Attempt, report balance.Report, others []balance.Server) {
 	event := exchange.Event{Event: attempts.Withdrawing, CanContinue: p.canContinue(report, others)}
-	protectsLast := report.Blocked && countResponding(others) <= 1
+	oneIsLeft := countResponding(others) <= 1
 	for _, attempt := range running {
 		call := callOf(attempt.Request)
-		if protectsLast && call != nil && !call.hasDelivered() {
+		mayBeCause := call != nil && (report.Blocked || call.wasSuspect.Load())
+		if oneIsLeft && mayBeCause && !call.hasDelivered() {
 			continue
 		}
 		attempt.Request.Owner.Handle(attempt, event)
