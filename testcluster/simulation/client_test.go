@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net"
 	"net/http"
 	"strconv"
@@ -84,8 +85,11 @@ func (r *run) runClients(a access) {
 func (r *run) call(through http.RoundTripper, c client, id int) call {
 	result := r.try(through, c, id)
 	backoff := s
+	jitter := rand.New(rand.NewPCG(r.variant, uint64(id)))
 	for errors.Is(result.err, errOverLimit) && r.atLimit(id, result.began) {
-		r.sleepUntil(r.now() + backoff + r.thinks[id])
+		// Without an SDK's jitter, all retries would hit or miss the same gap between two requests.
+		pause := backoff - time.Duration(jitter.Int64N(int64(backoff/4)))
+		r.sleepUntil(r.now() + pause)
 		backoff = min(2*backoff, 30*s)
 		result = r.try(through, c, id)
 	}

@@ -29,7 +29,8 @@ func (e *engine) noteSeat(q *sequence) {
 		job.seatedAt = [2]time.Time{job.seatedAt[1], time.Now()}
 		serverWasMissing := q.arrived.Sub(e.run.reducedAt) <= maxNeglect+e.run.engine.lag
 		displaced := job.runs > 0 || job.disturbed > 0 || serverWasMissing
-		if q.stream && displaced && time.Since(q.arrived) >= stallNotice-e.run.roundTrip(q.id) {
+		untilFirstToken := (promptSteps+1)*e.run.engine.step + e.run.roundTrip(q.id)
+		if q.stream && displaced && time.Since(q.arrived)+untilFirstToken >= stallNotice {
 			job.leftLongQueue = time.Now()
 		}
 	})

@@ -215,9 +215,7 @@ func compareTimes(figures map[subject]figure, whose string, jobs []int, gated, t
 			if healthy && gated.seatsMissAStep() && got.metFullPool {
 				allowance += gated.engine.step
 			}
-			// A resumed stream pauses while its prompt is sent and read. If the twin's request has failed
-			// without output, it spends that time before its first token instead.
-			if feeling.rule == longerPause && got.disturbed > 0 && direct.failedWithoutOutput() {
+			if got.disturbed > 0 && streamsText && twin.omitsSecondPrompt(id, feeling.rule) {
 				allowance += direct.last().firstToken - direct.last().began
 			}
 			each = append(each, figure{
@@ -235,6 +233,16 @@ func compareTimes(figures map[subject]figure, whose string, jobs []int, gated, t
 		mean.example = worst.example
 		figures[subject{feeling.rule, "seconds for " + whose}] = mean
 	}
+}
+
+// omitsSecondPrompt reports whether a figure of the twin lacks the time in which the next server gets
+// and reads a prompt. A request that fails without output spends it before its stream begins. Under an
+// exact rate, broken streams are not repeated, so only those that were spared are compared.
+func (r *run) omitsSecondPrompt(id int, rule string) bool {
+	if r.limits[r.clientOf(id).key].exactRate {
+		return true
+	}
+	return rule == longerPause && r.results[id].failedWithoutOutput()
 }
 
 // seatsMissAStep reports whether a seat is empty for one step between two requests. A declared
