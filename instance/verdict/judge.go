@@ -30,6 +30,8 @@ type Judge struct {
 	stateReason string
 	// respondedAt is when the server last responded to anything.
 	respondedAt time.Duration
+	// probeDueAt is when a probe was due after the last one that got a response.
+	probeDueAt time.Duration
 	// provenAt is when the engine last showed that it works.
 	provenAt time.Duration
 	// succeededAt is when a request or a canary last succeeded.
@@ -158,6 +160,7 @@ func (j *Judge) noteResponse() {
 	j.probes.refused = false
 	j.probes.unanswered = 0
 	j.noteAlive()
+	j.probeDueAt = j.lastWell() - j.limits.Interval
 }
 
 // noteNoResponse records a probe that went unanswered.

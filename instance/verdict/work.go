@@ -152,6 +152,16 @@ func (j *Judge) lastWell() time.Duration {
 	return j.respondedAt + MinReadings*j.limits.Interval
 }
 
+// missedProbeAt returns when the first probe was due after the server's last sign of life. Output
+// between two probes does not postpone the second.
+func (j *Judge) missedProbeAt() time.Duration {
+	latest := j.lastWell() - j.limits.Interval
+	if j.probeDueAt < j.respondedAt {
+		return latest
+	}
+	return min(latest, j.probeDueAt)
+}
+
 // noteBlockingRequest notes if a request may be why the server does not respond. One that
 // another server would take over counts only if there is none.
 func (j *Judge) noteBlockingRequest(work evidence.Work) {
@@ -279,7 +289,7 @@ func (j *Judge) suspicion() evidence.Suspicion {
 		PartlyIdle: j.counters.latest.Queued > 0 && j.hasIdleEngine(),
 	}
 	if j.unresponsive() {
-		suspicion.Unresponsive = j.watched - j.lastWell() + j.limits.Interval // since a probe was due
+		suspicion.Unresponsive = j.watched - j.missedProbeAt()
 	}
 	suspicion.Engine, suspicion.Stuck = j.stuckEngine()
 	if j.gate.lost {
