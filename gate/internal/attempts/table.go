@@ -37,6 +37,8 @@ type Attempt[R any] struct {
 	beganAs Kind
 	// waitingSince is in Unix nanoseconds, or 0.
 	waitingSince atomic.Int64
+	// sendDelay is the time from its start until NoteSent.
+	sendDelay atomic.Int64
 	// outputs counts the parts of the response that had output of the model.
 	outputs atomic.Uint64
 	began   time.Time
@@ -68,6 +70,12 @@ func (a *Attempt[R]) Start(ctx context.Context, kind Kind) context.Context {
 
 // Began is when Start was called.
 func (a *Attempt[R]) Began() time.Time { return a.began }
+
+// NoteSent records that the request leaves for the local server now.
+func (a *Attempt[R]) NoteSent() { a.sendDelay.Store(int64(time.Since(a.Began()))) }
+
+// SentAt returns the time of NoteSent, or else when the attempt began.
+func (a *Attempt[R]) SentAt() time.Time { return a.Began().Add(time.Duration(a.sendDelay.Load())) }
 
 // NoteOutput records a part of the response that has output of the model.
 func (a *Attempt[R]) NoteOutput() { a.outputs.Add(1) }

@@ -152,7 +152,7 @@ func (g *Gate) raceQueuedStream(pool *pool, running []*exchange.Attempt, now tim
 			pause += balance.StallTime // if its prompt stalls the server instead, that is reported by then
 		}
 		waits := attempt.Outputs() == 0 && attempt.Waited(now, pause)
-		return call != nil && waits && call.mayRaceInQueue(attempt, now)
+		return call != nil && waits && (call.mayRaceInQueue(attempt, now) || call.mayLeaveQueue(attempt, now))
 	})
 	if i < 0 {
 		return
@@ -161,9 +161,25 @@ func (g *Gate) raceQueuedStream(pool *pool, running []*exchange.Attempt, now tim
 	// A server that has not been full is assumed to be as large as this one.
 	hasSeat := func(s balance.Server) bool { return s.Running < cmp.Or(s.Capacity, max(s.MostSeated, full.MostSeated)) }
 	others := only(pool.servers(), func(s balance.Server) bool { return s.Queued == 0 && pool.isWorking(s) })
-	if pool.hasRoom(others) && slices.ContainsFunc(others, hasSeat) {
-		g.race(running[i:i+1], now, attempts.Stalled, raceTerms{minWait: maxQueuedPause, hasRoom: true})
+	if !pool.hasRoom(others) || !slices.ContainsFunc(others, hasSeat) {
+		return
 	}
+	if call := callOf(running[i].Request); call.mayLeaveQueue(running[i], now) {
+		call.budget.SpendStall(now)
+		running[i].Cancel(movedError{exchange.ErrStalled})
+		return
+	}
+	g.race(running[i:i+1], now, attempts.Stalled, raceTerms{minWait: maxQueuedPause, hasRoom: true})
+}
+
+// mayLeaveQueue reports whether attempt is a stream's second one that has outlived the first, and may
+// start over. It cannot be raced itself. A long prompt stays, because the server may be reading it.
+func (c *call) mayLeaveQueue(attempt *exchange.Attempt, now time.Time) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	outlivesFirst := attempt != c.attempt && attempt.Active() && !c.attempt.Active()
+	isShortStream := c.Info.Streams && c.Length < balance.MinLongPrompt
+	return outlivesFirst && isShortStream && c.allowance().MayRaceStall(now)
 }
 
 // mayRaceInQueue reports whether attempt is that of a displaced stream, and may have a second attempt

@@ -175,7 +175,7 @@ func (s *Server) findCauses(now, since time.Time, status InstanceStatus, waiting
 		lastWell = now.Add(-unresponsive)
 	}
 	candidates := slices.DeleteFunc(s.runningAttempts(), func(attempt *exchange.Attempt) bool {
-		cameLater := attempt.Began().After(since.Add(causeAfter)) && !cameAround(attempt, lastWell)
+		cameLater := attempt.SentAt().After(since.Add(causeAfter)) && !cameAround(attempt, lastWell)
 		return !attempt.Request.Info.NeedsEngine || attempt.Outputs() > 0 || cameLater
 	})
 	if len(candidates) == 0 {
@@ -246,7 +246,7 @@ func (s *Server) wasBusy(at time.Time) bool {
 
 // cameAround reports whether an attempt may have caused what began at a time.
 func cameAround(attempt *exchange.Attempt, at time.Time) bool {
-	return attempt.Began().After(at.Add(-causeBefore)) && !attempt.Began().After(at.Add(causeAfter))
+	return attempt.SentAt().After(at.Add(-causeBefore)) && !attempt.SentAt().After(at.Add(causeAfter))
 }
 
 // oldestInLine returns the request that a server would be working on if it took them in turn, or

@@ -114,13 +114,23 @@ func (v *Visit) Send(req *http.Request) (*http.Response, *protocol.Failure) {
 	getMetrics := func(ctx context.Context, path string) (int, []byte, error) {
 		return gate.Channel(req).Do(ctx, metricsTimeout, http.MethodGet, path, nil)
 	}
-	res, err := v.server.aborts.RoundTrip(gate.Transports.For(v.request.GRPC), req, getMetrics)
+	res, err := v.server.aborts.RoundTrip(toServer{v}, req, getMetrics)
 	if err != nil {
 		return nil, upstream.Failure(err)
 	}
 	v.badInput = isBadInput(res)
 	v.noteStatus(res.StatusCode)
 	return res, exchange.CheckStatus(req, res)
+}
+
+// toServer is the transport of a visit. A request may have waited for the gate's own checks of the
+// server until it gets there, and cannot have caused a stall before that.
+type toServer struct{ visit *Visit }
+
+// RoundTrip implements http.RoundTripper.
+func (t toServer) RoundTrip(req *http.Request) (*http.Response, error) {
+	t.visit.attempt.NoteSent()
+	return t.visit.server.gate.Transports.For(t.visit.request.GRPC).RoundTrip(req)
 }
 
 // CheckLease fails a response that has begun after the end of its lease. This host may have been
