@@ -279,28 +279,36 @@ func compareTimeouts(jobs []int, gated, twin *run) (f figure) {
 	return f
 }
 
-// compareFailures counts the jobs whose first call has failed, apart from those that crash servers.
+// compareFailures counts the calls that have failed, apart from those that crash servers.
 // judgeHealth limits how many get their error from a wrong server.
 func compareFailures(gated, twin *run) (f figure) {
 	for id, j := range gated.jobs {
 		if j.fatal {
 			continue
 		}
-		got, direct := gated.results[id].calls[0], twin.results[id].calls[0]
-		// An SDK can miss a whole outage while it waits on a dead connection.
-		twinHangs := gated.hasOutages(id) && !direct.failed() && direct.ended-direct.began > got.ended-got.began
-		gaveUpWaiting := !got.servable && got.ended-got.began >= holdTime
-		excused := got.spoiled || (twinHangs && gaveUpWaiting)
-		if got.failed() && !excused {
-			f.gated++
-			f.example = id
+		for _, got := range gated.results[id].calls {
+			if got.failed() && !got.spoiled && !twin.waitsThroughOutage(id, got) {
+				f.gated++
+				f.example = id
+			}
 		}
-		if direct.failed() {
-			f.direct++
+		for _, direct := range twin.results[id].calls {
+			if direct.failed() {
+				f.direct++
+			}
 		}
 	}
 	f.limit = f.direct
 	return f
+}
+
+// waitsThroughOutage reports whether a job's call through a gate has waited for the hold time in vain,
+// and the twin's has succeeded by waiting even longer. An SDK is slow to notice a dead connection.
+func (r *run) waitsThroughOutage(id int, gated call) bool {
+	direct := r.results[id].calls[0]
+	waited := gated.ended - gated.began
+	gaveUp := !gated.servable && waited >= holdTime
+	return gaveUp && r.hasOutages(id) && !direct.failed() && direct.ended-direct.began > waited
 }
 
 // twinStopsSooner reports whether the twin may try a fatal job less than three times. No SDK retries

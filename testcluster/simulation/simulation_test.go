@@ -141,6 +141,8 @@ func TestRareSeeds(t *testing.T) {
 		"a request comes well before a hang":                   510446,
 		"chats come just before servers return":                611433,
 		"a bystander loses both servers":                       450685,
+		"a first request waits for a frozen server's counters": 670800,
+		"a queued second attempt outlives the first":           671025,
 		"only one full server frees seats":                     371581,
 	} {
 		t.Run(name, func(t *testing.T) { simulate(t, seed) })

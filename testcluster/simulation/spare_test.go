@@ -558,6 +558,7 @@ func TestRareSeeds_Spares(t *testing.T) {
 		"a long prompt returns to its lost host":         500052,
 		"a blocked spare begins to drain":                620345,
 		"a chat pauses beside another gate's requests":   640438,
+		"a server freezes just after its output":         680381,
 		"a second attempt is on a leaving spare":         500351,
 	} {
 		t.Run(name, func(t *testing.T) { simulateSpares(t, seed) })
