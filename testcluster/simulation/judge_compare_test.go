@@ -293,13 +293,25 @@ func compareFailures(gated, twin *run) (f figure) {
 			}
 		}
 		for _, direct := range twin.results[id].calls {
-			if direct.failed() {
+			if direct.failed() || twin.savedByBackoff(direct) {
 				f.direct++
 			}
 		}
 	}
 	f.limit = f.direct
 	return f
+}
+
+// savedByBackoff reports whether a call of the twin has ended only because an SDK paused before it
+// took a fatal request to the last server. Gates resend at once, as each bystander needs.
+func (r *run) savedByBackoff(c call) bool {
+	pauses := 500 * ms
+	if len(r.hosts) > 2 {
+		pauses += s
+	}
+	margin := r.blackoutAt - c.ended
+	justInTime := r.blackout && margin.Abs() <= pauses+sampleInterval
+	return justInTime && c.err == nil && slices.ContainsFunc(r.jobs, func(j job) bool { return j.fatal })
 }
 
 // waitsThroughOutage reports whether a job's call through a gate has waited for the hold time in vain,

@@ -169,7 +169,10 @@ func (r *run) sampleWaits() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.sampleUnavoidable(jobs, free, serving > 0)
-	r.blackout = r.blackout || !anyUp
+	if !anyUp && !r.blackout {
+		r.blackout = true
+		r.blackoutAt = r.now()
+	}
 	r.cutOff = r.cutOff || !anyReachable
 	if working < len(r.hosts)-r.spares.count {
 		r.reducedAt = time.Now()

@@ -65,6 +65,8 @@ type run struct {
 	story    []line
 	// blackout is set if all servers were down at once, and cutOff if all were down or unreachable.
 	blackout, cutOff bool
+	// blackoutAt is when the first blackout was seen.
+	blackoutAt time.Duration
 	// reducedAt is the last time that fewer than the regular servers worked.
 	reducedAt time.Time
 	// seatsShown is when the queue of a full server had first lasted for lastingQueue, or 0.
