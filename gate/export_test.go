@@ -54,9 +54,9 @@ func (a *AppGate) Table() *AppTable {
 	return a.table.Load()
 }
 
-// SetFreeDisk makes the spool ask free for the free space of a disk of 1 TiB.
+// SetFreeDisk makes the spool ask free for the free space of its disk.
 func (g *Gate) SetFreeDisk(free func() int64) {
 	g.spool.Usage = func(*os.File) (buffer.DiskUsage, error) {
-		return buffer.DiskUsage{Total: 1 << 40, Free: free()}, nil
+		return buffer.DiskUsage{Free: free()}, nil
 	}
 }

@@ -62,6 +62,7 @@ func TestInspect_GateAndServerAgreeOnTheModel(t *testing.T) {
 	const form, encoding = "Content-Type:multipart/form-data; boundary=b", "Content-Encoding:"
 	//nolint:thelper // the body of the test
 	gatetest.TwoSteps(t, describeRequest, func(t *testing.T, _, entry *gatetest.Node) {
+		entry.Gate.SetFreeDisk(func() int64 { return 1 << 40 })
 		for name, c := range map[string]struct{ header, body, want string }{
 			"gzip": {encoding + "gzip", compress("gzip", large), "200 group=b encoding= bytes=17"},
 			"deflate": {

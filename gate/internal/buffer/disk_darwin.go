@@ -18,5 +18,5 @@ func diskUsage(file *os.File) (DiskUsage, error) {
 		return DiskUsage{}, err
 	}
 	block := uint64(disk.Bsize)
-	return DiskUsage{Total: int64(disk.Blocks * block), Free: int64(disk.Bavail * block)}, nil
+	return DiskUsage{Free: int64(disk.Bavail * block)}, nil
 }

@@ -26,8 +26,7 @@ func diskUsage(file *os.File) (DiskUsage, error) {
 	kind := uint32(disk.Type)    //nolint:gosec // the magic numbers have 32 bits
 	block := uint64(disk.Frsize) //nolint:gosec // a size is not negative
 	return DiskUsage{
-		Total:    int64(disk.Blocks * block), //nolint:gosec // no disk has 8 EiB
-		Free:     int64(disk.Bavail * block), //nolint:gosec // as above
+		Free:     int64(disk.Bavail * block), //nolint:gosec // no disk has 8 EiB
 		InMemory: kind == unix.TMPFS_MAGIC || kind == unix.RAMFS_MAGIC,
 	}, nil
 }

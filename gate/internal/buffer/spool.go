@@ -58,16 +58,15 @@ func (l SpoolLimits) largest() int64 {
 
 // DiskUsage describes a file system.
 type DiskUsage struct {
-	// Total is its size in bytes.
-	Total int64
 	// Free is how many bytes an unprivileged user may still write.
 	Free int64
 	// InMemory is set for tmpfs and ramfs.
 	InMemory bool
 }
 
-// headroom returns the free space that the spool never uses, because a Raft log may need it.
-func (d DiskUsage) headroom() int64 { return min(max(d.Total/10, 1<<30), 4<<30) }
+// headroom returns the free space that the spool never uses, because a Raft log may need it. free is
+// the space without the spool's files. Weights often fill a disk, and uploads must work there too.
+func headroom(free int64) int64 { return min(max(free/2, 1<<30), 4<<30) }
 
 // Reserved returns how many bytes of disk space the open files have reserved.
 func (s *Spool) Reserved() int64 { return s.reserved.Load() }
@@ -148,12 +147,12 @@ func (f *spoolFile) reserve(size int64) error {
 	if more > 0 && total > f.limits.Total {
 		return ErrSpoolFull
 	}
-	unwritten := total - spool.written.Load()
+	written := spool.written.Load()
 	disk, err := spool.usage(f.file)
 	if err != nil {
 		return err
 	}
-	if disk.Free-unwritten < disk.headroom() {
+	if free := disk.Free + written; free-total < headroom(free) {
 		return ErrDiskFull
 	}
 

@@ -24,7 +24,7 @@ func spoolWithRoom(t *testing.T, room *atomic.Int64) *Spool {
 	t.Setenv("TMPDIR", t.TempDir())
 	spool := new(Spool)
 	spool.Usage = func(*os.File) (DiskUsage, error) {
-		return DiskUsage{Total: 20 << 30, Free: 2<<30 + room.Load() - spool.written.Load()}, nil
+		return DiskUsage{Free: 1<<30 + room.Load() - spool.written.Load()}, nil
 	}
 	t.Cleanup(func() {
 		if reserved, written := spool.Reserved(), spool.written.Load(); reserved != 0 || written != 0 {
@@ -130,6 +130,22 @@ func TestSpool_RefusesAtTheStart(t *testing.T) {
 	start(4<<20, nil)
 }
 
+func TestSpool_LeavesHalfOfANearlyFullDisk(t *testing.T) {
+	t.Setenv("TMPDIR", t.TempDir())
+	limits := SpoolLimits{Body: 1 << 40, Total: 1 << 40}
+	for freeMiB, usableMiB := range map[int64]int64{1100: 76, 2200: 1100, 20_000: 15_904} {
+		spool := &Spool{Usage: func(*os.File) (DiskUsage, error) { return DiskUsage{Free: freeMiB << 20}, nil }}
+		file, err := spool.open(usableMiB<<20, limits)
+		if err != nil {
+			t.Errorf("%d MiB do not fit into %d: %v", usableMiB, freeMiB, err)
+		}
+		if _, err := spool.open(1, limits); !errors.Is(err, ErrDiskFull) {
+			t.Errorf("more than %d MiB fit into %d: %v", usableMiB, freeMiB, err)
+		}
+		file.close()
+	}
+}
+
 func TestSpool_PassesABodyThatItCannotFinish(t *testing.T) {
 	for name, c := range map[string]struct {
 		size     int
@@ -197,7 +213,7 @@ func TestSpool_FilesArePrivateAndUnnamed(t *testing.T) {
 		if info.Mode() != 0o600 || links != 0 || len(names) != 0 {
 			t.Errorf("the file has mode %v and %d links, and the directory has %v", info.Mode(), links, names)
 		}
-		if disk, err := diskUsage(file); err != nil || disk.Free <= 0 || disk.Free > disk.Total {
+		if disk, err := diskUsage(file); err != nil || disk.Free <= 0 {
 			t.Errorf("the disk is %+v (%v)", disk, err)
 		}
 		_ = file.Close()
