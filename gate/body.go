@@ -254,6 +254,11 @@ func (s *scannedBody) Read(p []byte) (int, error) {
 		return n, err
 	}
 	refusal := s.fields.Scan(p[:n])
+	if check := s.checker.checkLateHint; check != nil {
+		if failure := check(); failure != nil {
+			return 0, failure
+		}
+	}
 	if refusal == nil {
 		return n, err
 	}

@@ -67,6 +67,8 @@ type checker struct {
 	unreadable *protocol.Failure
 	// tolerant is set if the body is read only for a hint, so that its content must not fail it.
 	tolerant bool
+	// checkLateHint is nil unless the hint may come after more than the gate can store.
+	checkLateHint func() *protocol.Failure
 	// leaveAddress tells the virtual address that the request has ended.
 	leaveAddress func()
 }

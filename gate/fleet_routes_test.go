@@ -131,8 +131,20 @@ func startFleet(t *testing.T, server fleetServer, withApp bool, change ...func(*
 		f.app, f.entry.Address = runAppGate(t)
 		f.follow()
 	}
+	f.setFreeDisk(1 << 40)
 	wait.Elapse(10 * time.Second) // the gates poll each other
 	return f
+}
+
+// setFreeDisk gives the spools of all gates a disk with that many free bytes.
+func (f *fleet) setFreeDisk(bytes int64) {
+	free := func() int64 { return bytes }
+	for _, node := range f.nodes {
+		node.Gate.SetFreeDisk(free)
+	}
+	if f.app != nil {
+		f.app.Current().SetFreeDisk(free)
+	}
 }
 
 // handler serves the gates' own requests, and passes those of clients to server.
@@ -246,6 +258,37 @@ func TestFleet_LargeBodyOnOwnPath(t *testing.T) {
 		f.expect("POST /predict", named, fmt.Sprint("200 churn ", len(named)), asForm...)
 		nameless := formWith("file", file)
 		f.expect("POST /open", nameless, fmt.Sprint("200 chat ", len(nameless)), asForm...)
+	})
+}
+
+func TestFleet_FullDiskNeverSelectsTheWrongModel(t *testing.T) {
+	server := func(_, group string, w http.ResponseWriter, r *http.Request) {
+		if _, err := io.Copy(io.Discard, r.Body); err == nil {
+			fmt.Fprint(w, group)
+		}
+	}
+	const refused = `503 {"code":503,"error":"the gate cannot store the request to find its model`
+	file := strings.Repeat("x", 2*int(fleetSettings().Limits.KeptBody))
+	asJSON := `{"input":"` + file + `","model":"churn"}`
+	eachEntry(t, server, func(f *fleet) {
+		f.setFreeDisk(0)
+		f.expect("POST /predict", formWith("file", file, "model", "churn"), refused, asForm...)
+		f.expect("POST /predict", asJSON, refused)
+
+		// All that reach the right model without the spool still pass.
+		f.expect("POST /predict", formWith("file", file), "200 fraud", asForm...)
+		f.expect("POST /predict", formWith("file", file, "model", "fraud"), "200 fraud", asForm...)
+		f.expect("POST /predict", formWith("file", file, "model", "linear"), "200 fraud", asForm...)
+		f.expect("POST /predict", formWith("model", "churn", "file", file), "200 churn", asForm...)
+		f.expect("POST /m/churn/predict", asJSON, "200 churn")
+		f.expect("POST /open", `{"input":"`+file+`","model":"video"}`, "200 video", "Authorization", "Bearer video")
+
+		if f.app != nil { // only the members' disks are full
+			f.app.Current().SetFreeDisk(func() int64 { return 1 << 40 })
+			f.expect("POST /predict", formWith("file", file, "model", "churn"), "200 churn", asForm...)
+			f.expect("POST /predict", asJSON, "200 churn")
+			f.expect("POST /predict", asJSON, "403", "Authorization", "Bearer chat")
+		}
 	})
 }
 

@@ -100,6 +100,10 @@ func (c *checker) hintInBody() (string, *protocol.Failure) {
 	c.tolerant = true
 	model, failure := c.readModel()
 	if failure != nil {
+		if c.unreadable == nil {
+			c.takeAppGroup()
+			c.checkLateHint = c.lateHintCheck(failure)
+		}
 		return "", call.uploadFailure()
 	}
 	if model == "" && kind == encodedForm {
@@ -107,4 +111,32 @@ func (c *checker) hintInBody() (string, *protocol.Failure) {
 		model = hintIn(string(form))
 	}
 	return model, nil
+}
+
+// takeAppGroup takes the route to the group that an application gate has selected, if the request
+// could name it. That gate may have had room for the whole body.
+func (c *checker) takeAppGroup() {
+	call := c.call
+	if call.app == nil || call.app.group == call.Group {
+		return
+	}
+	for _, route := range onePerGroup(call.byModel) {
+		if route.Group == call.app.group {
+			call.setRoute(route, c.r)
+		}
+	}
+}
+
+// lateHintCheck is for a body that is sent on before the search for its model has ended. The check
+// returns failure once the body names a model of another group, so that the wrong model never responds.
+func (c *checker) lateHintCheck(failure *protocol.Failure) func() *protocol.Failure {
+	fields := c.fields
+	routes := c.call.byModel
+	return func() *protocol.Failure {
+		model, _ := fields.Model() // the server judges a malformed body
+		if route, found := routeNaming(routes, model); found && route.Group != c.call.Group {
+			return failure
+		}
+		return nil
+	}
 }
