@@ -98,6 +98,7 @@ func (s *Stall) Observe(now time.Time, w Work) bool {
 	}
 	s.silence = max(s.silence, silence)
 
+	noneWaits := now.Sub(s.waitedAt) >= trialAfter
 	switch length := max(silence, w.Stuck); {
 	case length >= limit:
 		if s.Since.IsZero() {
@@ -110,9 +111,9 @@ func (s *Stall) Observe(now time.Time, w Work) bool {
 		s.onTrial = false
 		s.Confirmed = !s.Unsure || now.Sub(s.Since) >= confirmAfter
 	case s.Since.IsZero():
-	case now.Sub(s.Since) > stallMemory:
+	case now.Sub(s.Since) > stallMemory && noneWaits && w.Unresponsive == 0:
 		s.end() // without requests or canaries, nothing would show that it works
-	case s.Unsure && w.NeedsTrial && now.Sub(s.waitedAt) >= trialAfter:
+	case s.Unsure && w.NeedsTrial && noneWaits:
 		s.onTrial = true // it may only have been working for a client that has left
 	}
 	return !s.Since.IsZero() && !s.onTrial

@@ -144,3 +144,22 @@ func TestStall_EndsWithItsSuspicionWithoutACanary(t *testing.T) {
 		t.Error("it gets no request that could show that it works")
 	}
 }
+
+func TestStall_ExpiresOnlyWithoutEvidence(t *testing.T) {
+	for name, c := range map[string]struct {
+		work    Work
+		stalled bool
+	}{
+		"nothing waits":          {Work{Steps: 7}, false},
+		"a request waits":        {Work{Steps: 7, Waited: time.Second}, true},
+		"health checks time out": {Work{Steps: 7, Unresponsive: stallMemory}, true},
+	} {
+		var s Stall
+		now := time.Now()
+		s.Observe(now, Work{Steps: 7})
+		s.Observe(now.Add(StallTime), Work{Steps: 7, Waited: StallTime})
+		if got := s.Observe(now.Add(StallTime+stallMemory), c.work); got != c.stalled {
+			t.Errorf("%s: stalled %v", name, got)
+		}
+	}
+}
