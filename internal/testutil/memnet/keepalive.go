@@ -3,11 +3,15 @@
 package memnet
 
 import (
+	"net"
 	"slices"
 	"time"
 
 	"github.com/hastate/hastate/internal/base/sockets"
 )
+
+// acceptedKeepAlive is what net.Listen sets on the connections that it accepts.
+var acceptedKeepAlive = net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 15 * time.Second, Count: 9}
 
 // period is the time from one moment to another.
 type period struct{ from, to time.Time }

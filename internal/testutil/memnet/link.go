@@ -29,7 +29,8 @@ type Outage struct {
 	From, To time.Time
 	// Resets is set if earlier connections never work again, as after a change of address.
 	Resets bool
-	// Asleep is set if the dialing host sends no keep-alives meanwhile.
+	// Asleep is set if the dialing host sends no keep-alives meanwhile. The sleep must be too short for
+	// those of the other end to time out.
 	Asleep bool
 }
 

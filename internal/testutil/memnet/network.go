@@ -118,7 +118,15 @@ func (n *network) Dial(ctx context.Context, d *net.Dialer, address string) (net.
 	}
 	up := newStream()
 	down := newStream()
-	l.pending <- &conn{in: up, out: down, local: addr, remote: local, link: via.link, opened: opened}
+	l.pending <- &conn{
+		in:        up,
+		out:       down,
+		local:     addr,
+		remote:    local,
+		link:      via.link,
+		opened:    opened,
+		keepAlive: acceptedKeepAlive,
+	}
 	return &conn{
 		in:        down,
 		out:       up,
