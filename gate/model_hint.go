@@ -80,7 +80,7 @@ func hintIn(encoded string) string {
 }
 
 // hintInBody returns the model in the JSON body or the form of a request that is not known to have
-// one, or "". The search refuses only an upload that has failed.
+// one, or "". The search refuses only an upload that has failed, but see lateHintCheck.
 func (c *checker) hintInBody() (string, *protocol.Failure) {
 	const encodedForm = "application/x-www-form-urlencoded"
 	call := c.call

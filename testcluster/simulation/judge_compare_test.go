@@ -174,6 +174,8 @@ func (sc *scenario) rampUp() (longest time.Duration) {
 		longest = max(longest, 2*sc.roundTrip(c.jobs[0]))
 	}
 	switch {
+	case sc.seatsMissAStep():
+		return longest + sc.engine.step // only responses show that requests take a single batch
 	case sc.engine.declared:
 		return longest
 	case len(applications) > 1:

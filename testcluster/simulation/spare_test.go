@@ -556,6 +556,7 @@ func TestRareSeeds_Spares(t *testing.T) {
 		"a new spare is blocked when a race begins":      460190,
 		"a request waits at a server that returns 500":   460196,
 		"a long prompt returns to its lost host":         500052,
+		"a race lasts for more than ten minutes":         720030,
 		"a blocked spare begins to drain":                620345,
 		"a chat pauses beside another gate's requests":   640438,
 		"a server freezes just after its output":         680381,
