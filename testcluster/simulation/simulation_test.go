@@ -125,6 +125,7 @@ func TestRareSeeds(t *testing.T) {
 		"a server restarts after it gave a queued request 500": 350272,
 		"polls recover before a lost connection closes":        330240,
 		"a lost client leaves a request on a hung engine":      690382,
+		"a server is back just after a second crash":           730133,
 		"polls recover before keep-alives begin":               351904,
 		"a request follows a failed canary":                    370542,
 		"impatient clients share one-slot servers":             430314,

@@ -47,8 +47,8 @@ type call struct {
 	awaitsStartSince time.Time
 	// lastLostNode had the last lost attempt. It must pass a health check before a retry.
 	lastLostNode string
-	// awaitedCooldown is set once the request has waited in awaitCooldown.
-	awaitedCooldown bool
+	// heldBriefly is set once the request has waited in holdBriefly.
+	heldBriefly bool
 
 	// target is where the latest attempt went.
 	target target

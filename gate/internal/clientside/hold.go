@@ -22,6 +22,10 @@ const (
 // unread body has left, or that the loss of quorum has made a fallback target usable.
 const holdPoll = 100 * time.Millisecond
 
+// briefHold is an SDK's pause before its third try, and the interval of the health checks that show a
+// restarted server.
+const briefHold = 1500 * time.Millisecond
+
 // heldRequest is a request that waits for a target after a failure.
 type heldRequest struct {
 	call *call
@@ -60,7 +64,7 @@ func (g *Gate) hold(ctx context.Context, call *call, failed target, failure *pro
 	}
 
 	if !allowance.MayWait() && !g.hasThirdServer(call) {
-		return g.awaitCooldown(ctx, call, failure)
+		return g.holdBriefly(ctx, call, failure)
 	}
 
 	// Take one of the places for held requests.
@@ -81,23 +85,27 @@ func (g *Gate) hold(ctx context.Context, call *call, failed target, failure *pro
 	return g.awaitTarget(ctx, &held, holdTime-allowance.Held)
 }
 
-// awaitCooldown is hold for a request that may not wait for a server to start. After two losses in
-// quick succession, only their cooldowns may keep it from servers that work. So it waits for those
-// to end, once.
-func (g *Gate) awaitCooldown(ctx context.Context, call *call, failure *protocol.Failure) error {
-	if call.balancing == nil || call.awaitedCooldown {
+// holdBriefly is hold for a request that may not wait for a server to start. It waits once, for
+// briefHold: only the cooldowns may keep it from servers that work, or the first may be nearly back.
+func (g *Gate) holdBriefly(ctx context.Context, call *call, failure *protocol.Failure) error {
+	if call.balancing == nil || call.heldBriefly {
 		return call.giveUp(failure)
 	}
-	call.awaitedCooldown = true
-	if err := retry.Sleep(ctx, Cooldown); err != nil {
-		return err
-	}
-	call.Result.Held += Cooldown
-	call.history.noteWait(Cooldown)
-	if dest, chooseErr := g.choose(call); chooseErr != nil || !dest.balanced {
+	call.heldBriefly = true
+
+	// A distant gate learns of a server from a new table, and then from a poll.
+	roundTrip := g.gates.RoundTrip(call.target.name(g.cfg.Node), call.Group)
+	began := time.Now()
+	found := retry.PollFor(ctx, briefHold+2*roundTrip, holdPoll, func() bool {
+		dest, chooseErr := g.choose(call)
+		return chooseErr == nil && dest.balanced && time.Since(began) >= Cooldown
+	})
+	call.Result.Held += time.Since(began)
+	call.history.noteWait(time.Since(began))
+	if !found && ctx.Err() == nil {
 		return call.giveUp(failure)
 	}
-	return nil
+	return context.Cause(ctx)
 }
 
 // hasThirdServer reports whether a request that has lost two servers has another one to wait for,
