@@ -30,6 +30,8 @@ type engineState struct {
 	// stuck is set once it has had work for a while without a step, until it makes one. Its
 	// requests move away, so it cannot be cleared by having none.
 	stuck bool
+	// suspectUntil is how long it stays stuck at least, unless it makes a step.
+	suspectUntil time.Duration
 }
 
 // checkEngines records a reading of each engine, which began at askedAt. engines may be nil.
@@ -70,7 +72,12 @@ func (j *Judge) checkEngines(askedAt time.Duration, engines *evidence.Engines) {
 		hasWork := owesStep || j.gate.missing
 		mayYetShow := j.gaugesMayLag() && still < stuckTime+lagIntervals*j.limits.Interval
 		certainlyHasWork := owesStep || (waitsLong && !mayYetShow)
-		hasEvidence := j.engineHangs(engine) || j.engineHoldsRequest(engine)
+
+		// An old server lets canaries reach the engine only after the request on it has left.
+		if j.engineHoldsRequest(engine) {
+			engine.suspectUntil = j.watched + j.limits.Prefill/2
+		}
+		hasEvidence := j.engineHangs(engine) || j.watched < engine.suspectUntil
 		givenUp := engine.stuck && still >= j.limits.Prefill && !hasEvidence
 		switch {
 		case moved || givenUp || (!hasWork && !engine.stuck):

@@ -315,12 +315,19 @@ func TestJudge_ARequestStaysOnAHungEngine(t *testing.T) {
 
 			if c.leaves {
 				g.work.Waiting = 1
+				g.pass(prefill/4, firstEngineWorks)
+				if g.Verdict().Suspicion.Engine != "1" {
+					t.Error("the engine is cleared before a canary can reach it")
+				}
 			}
 			g.pass(prefill, firstEngineWorks)
 			if c.fails {
 				g.want(t, stFailed, "engine 1 made no progress for "+(5*prefill).String())
 			} else {
 				g.want(t, stReady, "")
+			}
+			if c.leaves && g.Verdict().Suspicion.Engine != "" {
+				t.Error("the engine is never cleared")
 			}
 		})
 	}
