@@ -128,7 +128,7 @@ func (c *checker) takeAppGroup() {
 }
 
 // lateHintCheck is for a body that is sent on before the search for its model has ended. The check
-// returns failure once the body names a model of another group, so that the wrong model never responds.
+// returns failure once the body names a model of another group, which aborts the upload.
 func (c *checker) lateHintCheck(failure *protocol.Failure) func() *protocol.Failure {
 	fields := c.fields
 	routes := c.call.byModel

@@ -22,8 +22,8 @@ const (
 // unread body has left, or that the loss of quorum has made a fallback target usable.
 const holdPoll = 100 * time.Millisecond
 
-// briefHold is an SDK's pause before its third try, and the interval of the health checks that show a
-// restarted server.
+// briefHold is an SDK's pause before its third try (1 s), plus the time until a health check shows a
+// restarted server (0.5 s).
 const briefHold = 1500 * time.Millisecond
 
 // heldRequest is a request that waits for a target after a failure.
