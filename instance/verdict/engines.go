@@ -121,11 +121,20 @@ func (j *Judge) engineHangs(engine engineState) bool {
 	return j.engineHoldsRequest(engine) && j.counters.readAt-engine.since >= workingFactor*j.limits.Prefill
 }
 
-// engineHoldsRequest reports whether a stuck engine has missed a canary, and an old request is still
-// missing. An old server then sends all canaries to its other engines, which have fewer requests.
+// engineHoldsRequest reports whether a stuck engine seems to have an old request that is missing from
+// the counters. An old server then sends all canaries to its other engines, which have fewer requests.
 func (j *Judge) engineHoldsRequest(engine engineState) bool {
-	waitsLong := j.gate.work.LongestWait >= j.limits.Prefill/2
-	return j.gate.missing && waitsLong && j.canary.missedAt > engine.since
+	waited := j.gate.work.LongestWait
+	if !j.gate.missing || waited < j.limits.Prefill/2 {
+		return false
+	}
+	if j.canary.missedAt > engine.since {
+		return true
+	}
+
+	// Without a missed canary, one request must have waited all along, and be on no other engine.
+	waitedAllAlong := j.watched-waited <= engine.since+j.limits.Idle
+	return waitedAllAlong && requests(j.counters.latest) == 0
 }
 
 // stuckEngine returns the engine that has been stuck the longest and for how long, or "" and 0.

@@ -184,15 +184,18 @@ func (j *Judge) silenceExcused() bool {
 }
 
 // mayBeWorking reports whether a server whose counters do not show its work gets more time, after a
-// request has waited for so long. It does if it computes. If that is unknown, it does while that
-// holds up no other request.
+// request has waited for so long. It does if it computes, even after the client has left. If that is
+// unknown, it does while the request is there and holds up no other.
 func (j *Judge) mayBeWorking(waited time.Duration) bool {
 	work := j.gate.work
-	hasRequest := work.Waiting > 0 || work.Unanswered > 0
-	if !hasRequest || waited >= workingFactor*j.limits.Prefill {
+	if waited >= workingFactor*j.limits.Prefill {
 		return false
 	}
-	return work.MayTakeLong || work.CPU == evidence.CPUBusy || (work.CPU == evidence.CPUUnknown && work.Pooled)
+	if work.CPU == evidence.CPUBusy {
+		return true
+	}
+	hasRequest := work.Waiting > 0 || work.Unanswered > 0
+	return hasRequest && (work.MayTakeLong || (work.CPU == evidence.CPUUnknown && work.Pooled))
 }
 
 // isLastServer reports whether no other server of the group could take the requests.

@@ -212,6 +212,33 @@ func TestJudge_ComputingExcusesBlindCanaries(t *testing.T) {
 	}
 }
 
+func TestJudge_ComputingForAClientThatHasLeft(t *testing.T) {
+	abandoned := func(t *testing.T) *gated {
+		t.Helper()
+		g := newGated()
+		g.limits.Blind = true
+		g.canaryResult = context.DeadlineExceeded
+		g.work.CPU = evidence.CPUBusy
+		g.pass(quick.Prefill, g.waits)
+		g.leaves()
+		g.pass(2*quick.Prefill, nil)
+		g.want(t, stReady, "")
+		return g
+	}
+
+	t.Run("it stops computing", func(t *testing.T) {
+		g := abandoned(t)
+		g.work.CPU = evidence.CPUIdle
+		g.pass(2*quick.Idle, nil)
+		g.want(t, stFailed, "canaries failed")
+	})
+	t.Run("it never ends", func(t *testing.T) {
+		g := abandoned(t)
+		g.pass(workingFactor*quick.Prefill, nil)
+		g.want(t, stFailed, "canaries failed")
+	})
+}
+
 // vLLM shows a request only after its first step, which may be a long one.
 func TestJudge_FirstStepGetsThePrefillTimeout(t *testing.T) {
 	g := newGated()
@@ -328,6 +355,35 @@ func TestJudge_ARequestStaysOnAHungEngine(t *testing.T) {
 			}
 			if c.leaves && g.Verdict().Suspicion.Engine != "" {
 				t.Error("the engine is never cleared")
+			}
+		})
+	}
+}
+
+func TestJudge_NoCanaryReachesAHungEngine(t *testing.T) {
+	for name, sameRequest := range map[string]bool{"one request stays": true, "several take long": false} {
+		t.Run(name, func(t *testing.T) {
+			g := newGated()
+			g.readErr = nil
+			g.canaryResult = nil
+			g.work.Waiting = 1
+			onlyCanariesRun := func() {
+				steps := g.reading.Steps + 1
+				g.reading = preset.Progress{Steps: steps, Completed: steps}
+				g.reading.Engines = &evidence.Engines{"0": {Steps: steps}, "1": {}}
+				g.work.LongestWait += quick.Interval
+				if !sameRequest {
+					g.work.LongestWait = min(g.work.LongestWait, quick.Prefill)
+				}
+			}
+
+			g.pass((workingFactor-1)*quick.Prefill, onlyCanariesRun)
+			g.want(t, stReady, "")
+			g.pass(2*quick.Prefill, onlyCanariesRun)
+			if sameRequest {
+				g.want(t, stFailed, "engine 1 made no progress")
+			} else {
+				g.want(t, stReady, "")
 			}
 		})
 	}

@@ -17,15 +17,15 @@ const (
 	busyShare = 0.03
 )
 
-// cpuMeter tells whether a server computes while a request waits for it. It is safe for concurrent
-// use.
+// cpuMeter tells whether a server computes while a request waits for it, and whether it goes on
+// after the client has left. It is safe for concurrent use.
 type cpuMeter struct {
 	// spent returns the processor time of all of the server's processes so far.
 	spent func() time.Duration
 
 	// mu guards the fields below.
 	mu sync.Mutex
-	// readAt is when spent was last called, or zero if no request waits.
+	// readAt is when spent was last called, or zero while nothing is measured.
 	readAt time.Time
 	// total is what it returned.
 	total time.Duration
@@ -50,8 +50,9 @@ func (m *cpuMeter) measure(now time.Time, work evidence.Work) evidence.Work {
 	}
 
 	elapsed := now.Sub(m.readAt)
+	requestWaits := max(work.LongestWait, work.Unanswered) >= time.Second
 	switch {
-	case max(work.LongestWait, work.Unanswered) < time.Second:
+	case !requestWaits && m.use != evidence.CPUBusy:
 		m.readAt = time.Time{}
 	case m.readAt.IsZero():
 		m.readAt = now

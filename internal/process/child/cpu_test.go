@@ -43,4 +43,12 @@ func TestCPUMeter(t *testing.T) {
 	if cpu := minute(evidence.Work{Output: 1}, 0); cpu != evidence.CPUUnknown {
 		t.Errorf("after output: %v", cpu)
 	}
+
+	minute(waiting, time.Second)
+	if cpu := minute(evidence.Work{}, time.Second); cpu != evidence.CPUBusy {
+		t.Errorf("while it computes for a client that has left: %v", cpu)
+	}
+	if cpu := minute(evidence.Work{}, 0); cpu != evidence.CPUIdle {
+		t.Errorf("after it has stopped that: %v", cpu)
+	}
 }
