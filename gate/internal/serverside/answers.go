@@ -12,6 +12,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/internal/health/quality"
+	"github.com/hastate/hastate/internal/servers"
 )
 
 const (
@@ -56,6 +57,12 @@ func (s *Server) noteAnswer(answer quality.Answer, asked time.Time) {
 	if answer.Varied() {
 		s.goodAnswers.Add(1)
 	}
+}
+
+// noteError counts a response with status 500, or with an error event.
+func (v *Visit) noteError() {
+	hasQueue := servers.Of(v.server.Kind).Capacity.LoadPath != ""
+	v.server.badAnswers.addError(v.attempt.Began(), hasQueue)
 }
 
 // answerReader judges the beginning of a stream, or a whole document.
@@ -123,7 +130,7 @@ func (a *answerReader) judgeEvent(event dialect.Event) {
 		a.judge(quality.Answer{Tool: true})
 	case event.Fault && !event.Aborted:
 		a.done = true
-		a.visit.server.badAnswers.addError()
+		a.visit.noteError()
 	case event.Finish || a.deltas >= judgedDeltas:
 		a.judge(quality.Answer{Text: a.text})
 	}

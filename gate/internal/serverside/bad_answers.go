@@ -12,15 +12,20 @@ import (
 type badAnswers struct {
 	mu    sync.Mutex
 	count int
-	// since is when the run's first request came, if that got wrong text. Otherwise it is zero.
+	// since is when the run's first request came. It is zero if the server may only have been full.
 	since time.Time
 	// endsInError is set if the latest response had status 500, or an error event.
 	endsInError bool
 }
 
-func (b *badAnswers) addError() {
+// addError counts the error for a request that came at asked. hasQueue is set for a server that does
+// not refuse requests when it is full.
+func (b *badAnswers) addError(asked time.Time, hasQueue bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	if b.count == 0 && hasQueue {
+		b.since = asked
+	}
 	b.count++
 	b.endsInError = true
 }

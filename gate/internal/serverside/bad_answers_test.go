@@ -18,7 +18,7 @@ func TestBadAnswers(t *testing.T) {
 	}
 
 	run.addWrongText(at(10))
-	run.addError()
+	run.addError(at(10), false)
 	want("an error", 2, true)
 	run.addGood(at(9))
 	want("an earlier request", 2, false)
@@ -26,7 +26,13 @@ func TestBadAnswers(t *testing.T) {
 	run.addGood(at(11))
 	want("a request between the bad ones", 0, false)
 
-	run.addError()
+	run.addError(at(13), false)
 	run.addGood(at(8))
-	want("any good answer that follows only errors", 0, false)
+	want("any good answer of a server that may have been full", 0, false)
+
+	run.addError(at(14), true)
+	run.addGood(at(8))
+	want("an earlier request of a server with a queue", 1, false)
+	run.addGood(at(15))
+	want("a later one", 0, false)
 }

@@ -126,7 +126,7 @@ func (v *Visit) noteStatus(status int) {
 	case status < http.StatusMultipleChoices && !info.Generates:
 		v.server.badAnswers.addGood(v.attempt.Began()) // generated text is judged as it passes
 	case status == http.StatusInternalServerError && !v.badInput:
-		v.server.badAnswers.addError()
+		v.noteError()
 	}
 }
 
