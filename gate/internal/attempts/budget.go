@@ -42,8 +42,8 @@ type Budget struct {
 	stalled time.Time
 	// racedSilence is set once it has had one because its stream fell silent.
 	racedSilence bool
-	// wonSilence is set once such an attempt has won its race.
-	wonSilence bool
+	// refundedSilence is set once RefundSilence was called.
+	refundedSilence bool
 	// escaped is set once SpendEscape was called.
 	escaped bool
 }
@@ -114,13 +114,13 @@ func (b *Budget) SpendSilence() {
 	b.racedSilence = true
 }
 
-// RefundSilence records that such an attempt has won. The silence was probably a fault then, so the
-// stream may have one more.
+// RefundSilence records that the silence was probably a fault, because such an attempt has won or the
+// network was down. The first call gives the stream one more.
 func (b *Budget) RefundSilence() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if !b.wonSilence {
-		b.wonSilence = true
+	if !b.refundedSilence {
+		b.refundedSilence = true
 		b.racedSilence = false
 	}
 }

@@ -218,8 +218,9 @@ func (p *pool) avoidedWhileOthersWork(node string) bool {
 // primary, or nil. Under the lease, it could not be raced, and no capacity would apply.
 func (p *pool) checkLeased(call *call, primary target) *protocol.Failure {
 	node := primary.name(p.cfg.Node)
-	// A spare may become the primary before its first report. Only held requests wait for that.
-	awaitsFirstReport := call.Result.Retries > 0 && primary.local == nil && !p.gates.Known(node, p.group)
+	// A spare may become the primary before its first report. Only held and refused requests wait for that.
+	isRetry := call.Result.Retries > 0 || len(call.balancing.full) > 0
+	awaitsFirstReport := isRetry && primary.local == nil && !p.gates.Known(node, p.group)
 	if p.mayHaveReturned(node, primary.epoch) || awaitsFirstReport {
 		p.pollMember(node, 0, 0)
 		return unavailable(reasonNoPrimary)

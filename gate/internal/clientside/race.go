@@ -32,6 +32,8 @@ type secondAttempt struct {
 	stream *resumable
 	// fellSilent is set if first had had output when the race began.
 	fellSilent bool
+	// linkWasSilent is set if the network could explain the silence then.
+	linkWasSilent bool
 	// displaced is what call.isDisplacedStream reported then.
 	displaced bool
 	// cause is what is wrong with the first attempt.
@@ -167,16 +169,17 @@ func (g *Gate) newSecondAttempt(first *exchange.Attempt, now time.Time, cause er
 	}
 
 	second := &secondAttempt{
-		call:         parent.fork(g.cfg.Node),
-		first:        first,
-		waitingSince: since,
-		stream:       stream,
-		fellSilent:   first.Outputs() > 0,
-		displaced:    parent.isDisplacedStream(),
-		cause:        cause,
-		mayWait:      mayWait,
-		won:          make(chan struct{}),
-		lost:         make(chan struct{}),
+		call:          parent.fork(g.cfg.Node),
+		first:         first,
+		waitingSince:  since,
+		stream:        stream,
+		fellSilent:    first.Outputs() > 0,
+		linkWasSilent: g.cfg.Peers.HasSilentConnection(first.Server.Node),
+		displaced:     parent.isDisplacedStream(),
+		cause:         cause,
+		mayWait:       mayWait,
+		won:           make(chan struct{}),
+		lost:          make(chan struct{}),
 	}
 
 	// A silent stream may be healthy. Then the output that is held back, such as the beginning of a
@@ -287,6 +290,9 @@ func (s *secondAttempt) chargeStall(ran time.Duration) {
 	budget := &s.call.parent.budget
 	if s.fellSilent {
 		budget.SpendSilence()
+		if s.linkWasSilent {
+			budget.RefundSilence()
+		}
 		return
 	}
 	// An engine may seem stalled only because of this request's long prompt, which would stall each

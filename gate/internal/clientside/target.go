@@ -7,6 +7,7 @@ import (
 	"context"
 	"net"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/attempts"
@@ -87,10 +88,7 @@ func (g *Gate) choose(call *call) (target, *protocol.Failure) {
 
 	dest, failure := g.chooseStandbyOrPrimary(call)
 	if failure == nil && call.balancing != nil {
-		failure = g.pools[call.Group].checkLeased(call, dest)
-		if failure != nil {
-			dest = target{}
-		}
+		dest, failure = g.balancedAtPrimary(call, dest)
 	}
 
 	if failure != nil && failure.Reason == reasonNoPrimary && call.balancing != nil {
@@ -110,6 +108,24 @@ func (g *Gate) choose(call *call) (target, *protocol.Failure) {
 		return fallback, nil
 	}
 	return dest, failure
+}
+
+// balancedAtPrimary returns how a balanced request uses the primary when the pool offers no server,
+// or why it must wait. A member that has yet to be polled needs no lease, so that the request can
+// still be raced if that server stalls.
+func (g *Gate) balancedAtPrimary(call *call, primary target) (target, *protocol.Failure) {
+	pool := g.pools[call.Group]
+	if failure := pool.checkLeased(call, primary); failure != nil {
+		return target{}, failure
+	}
+
+	isRemoteMember := slices.Contains(pool.members(), primary.node)
+	if !isRemoteMember || primary.silent || g.gates.Known(primary.node, call.Group) {
+		return primary, nil
+	}
+	call.balancing.Limit = 0
+	call.balancing.choice = choiceFirst
+	return g.assign(call, primary.node, nil), nil
 }
 
 // chooseStandbyOrPrimary is choose without the pool and the fallback. On a route with Standbys,
