@@ -16,6 +16,8 @@ import (
 
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/internal/gatetest"
+	"github.com/hastate/hastate/gate/internal/routing"
+	"github.com/hastate/hastate/gate/internal/upstream"
 	"github.com/hastate/hastate/internal/testutil/metrictest"
 )
 
@@ -137,4 +139,20 @@ func gauge(t *testing.T, g *gate.Gate, name string) int64 {
 		t.Fatalf("the gate has no gauge %s", name)
 	}
 	return int64(value)
+}
+
+func TestAppTable_ARenewedPassKeepsTheConnections(t *testing.T) {
+	connectionPool := func(secret string, life time.Duration) string {
+		var table gate.AppTable
+		table.Peers = map[string]gate.Peer{"n1": {Address: "host:1", Pass: secret}}
+		peer := table.WithPasses("laptop", time.Now().Add(life)).Peers["n1"]
+		return upstream.PoolName(routing.Peer(peer), "n1")
+	}
+	first := connectionPool("secret", time.Hour)
+	if connectionPool("secret", 2*time.Hour) != first {
+		t.Error("a renewed pass needs new connections")
+	}
+	if connectionPool("after a reload", time.Hour) == first {
+		t.Error("a new process is reached through the connections to the old one")
+	}
 }

@@ -51,6 +51,7 @@ func (t *AppTable) WithPasses(certificate string, expires time.Time) *AppTable {
 	out := *t
 	out.Peers = maps.Clone(t.Peers)
 	for node, peer := range out.Peers {
+		peer.Process = protocol.ProcessID(peer.Pass)
 		peer.Pass = protocol.AppPass(peer.Pass, certificate, expires.Unix())
 		out.Peers[node] = peer
 	}

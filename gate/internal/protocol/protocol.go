@@ -143,6 +143,13 @@ func AppPass(pass, certificate string, expires int64) string {
 	return claim + hex.EncodeToString(mac.Sum(nil))
 }
 
+// ProcessID derives a name for a member's process from its pass, which it does not reveal.
+func ProcessID(pass string) string {
+	mac := hmac.New(sha256.New, []byte(pass))
+	mac.Write([]byte("process"))
+	return hex.EncodeToString(mac.Sum(nil)[:8])
+}
+
 // IsGateHeader reports whether a header belongs to the gates.
 func IsGateHeader(name string) bool { return HasNamePrefix(name, "x-ha-") }
 

@@ -70,6 +70,9 @@ type Peer struct {
 	Pass string
 	// Certificate is the SHA-256 of its TLS certificate, or empty if it serves plaintext.
 	Certificate string
+	// Process identifies the gate's process, if Pass may change while that runs. Release 0.5.0 does
+	// not send it.
+	Process string `json:",omitempty"`
 }
 
 // Table is gate.RoutingTable.

@@ -4,6 +4,7 @@ package upstream
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"crypto/tls"
@@ -102,9 +103,10 @@ func pinned(certificate, protocol string) *tls.Config {
 
 // PoolName is the URL host for a node's gate; the transport finds the address. The port only
 // selects a pool of connections. TLS has its own, so that no earlier plaintext connection is
-// reused, and so has each pass: after a reload, the old connections still lead to the old process.
+// reused, and so has each address and process: after a reload, the old connections still lead to
+// the old process.
 func PoolName(p routing.Peer, node string) string {
-	port := 1024 + 2*(xxhash.Sum64String(p.Pass)%30000)
+	port := 1024 + 2*(xxhash.Sum64String(p.Address+cmp.Or(p.Process, p.Pass))%30000)
 	if p.Certificate != "" {
 		port++
 	}
