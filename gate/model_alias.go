@@ -105,7 +105,9 @@ func (c *checker) isAlias(model string) (bool, *protocol.Failure) {
 		if failure := call.Rerouted(); failure != nil {
 			return false, failure
 		}
-		if c.shared.Cluster.Primary(call.Group).Starting && time.Since(call.Began) < routing.MaxStartWait {
+		primary := c.shared.Cluster.Primary(call.Group)
+		starting := primary.Starting || routing.AwaitsRestart(primary, c.cfg.Limits.HoldTime, c.r)
+		if starting && time.Since(call.Began) < routing.MaxStartWait {
 			waitingSince = time.Now() // the hold time does not run while a server starts
 		}
 		if time.Since(waitingSince) >= c.cfg.Limits.HoldTime {

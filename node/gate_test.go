@@ -116,7 +116,7 @@ func TestGate_StandbysThatAnswer(t *testing.T) {
 	}
 }
 
-func TestGate_WaitsForASlowFirstRequest(t *testing.T) {
+func TestGate_WaitsForASlowFirstRequestOrARestart(t *testing.T) {
 	t.Parallel()
 	n := opens(t, single(t.TempDir()))
 	defer runs(t, n)()
@@ -125,9 +125,11 @@ func TestGate_WaitsForASlowFirstRequest(t *testing.T) {
 		node, reason string
 		want         bool
 	}{
-		"warms-up":  {"n1", usable.FirstRequest, true},
-		"loads":     {"n1", "status 503", false},
-		"lost-host": {"n2", usable.FirstRequest, false},
+		"warms-up":        {"n1", usable.FirstRequest, true},
+		"loads":           {"n1", "status 503", false},
+		"lost-host":       {"n2", usable.FirstRequest, false},
+		"restarts":        {"n1", "restarting: status 503", true},
+		"lost-in-restart": {"n2", "restarting: status 503", false},
 	} {
 		report := &pb.ReportInstance{Instance: &pb.Instance{
 			Group:   group,
@@ -142,7 +144,8 @@ func TestGate_WaitsForASlowFirstRequest(t *testing.T) {
 			if _, err := n.proposer.Propose(t.Context(), command); err != nil {
 				return err
 			}
-			waits = (groupsSeen{n}).Primary(group).Starting
+			primary := (groupsSeen{n}).Primary(group)
+			waits = primary.Starting || primary.Restarting
 			if len(n.machine.Instances(group)) == 0 {
 				return errors.New("n1 has removed the record, because it has no server in the group")
 			}

@@ -222,9 +222,13 @@ func (n *Node) serverLoad(group string) *pb.ServerLoad {
 // about to get a server, or another primary than a spare.
 func (n *Node) addOutlook(group string, p *gate.Primary) {
 	expectsServer := false
+	expectsRestart := false
 	for _, in := range n.machine.Instances(group) {
 		if p.Node == "" && usable.WarmsUp(in) && n.answers(in.GetNodeId()) {
 			expectsServer = true
+		}
+		if p.Node == "" && usable.Restarts(in) && n.answers(in.GetNodeId()) {
+			expectsRestart = true
 		}
 		state := spare.StateOf(in)
 		if state == "" {
@@ -237,9 +241,10 @@ func (n *Node) addOutlook(group string, p *gate.Primary) {
 		p.SpareFailed = p.SpareFailed || (p.Node == "" && state == spare.Failed)
 		expectsServer = expectsServer || isComing || handsOver
 	}
-	if expectsServer {
+	if expectsServer || expectsRestart {
 		_, leader := n.Leader()
-		p.Starting = leader != ""
+		p.Starting = expectsServer && leader != ""
+		p.Restarting = expectsRestart && leader != ""
 	}
 }
 

@@ -294,8 +294,22 @@ func (n *node) endLease(epoch uint64) {
 func (n *node) Primary(string) gate.Primary {
 	p := get(n.cluster, &n.primary)
 	p.Starting = p.Node == "" && n.expectsServer()
+	p.Restarting = p.Node == "" && n.expectsRestart()
 	p.HasSpare = n.spares.count > 0
 	return p
+}
+
+// expectsRestart reports whether the cluster knows of a server whose new process is loading. The pause
+// of a crash loop does not count.
+func (c *cluster) expectsRestart() bool {
+	regular := c.engines[:len(c.engines)-c.spares.count]
+	return !get(c, &c.noQuorum) && slices.ContainsFunc(regular, func(e *engine) (loads bool) {
+		e.change(func() {
+			left := time.Until(e.backAt)
+			loads = left > 0 && left <= c.engine.restart && !e.unreachable
+		})
+		return loads
+	})
 }
 
 func (n *node) Changed() <-chan struct{} { return get(n.cluster, &n.changed) }

@@ -61,6 +61,8 @@ type engine struct {
 	cached   map[int]bool
 	// since is when it last became able to serve.
 	since time.Time
+	// backAt is when its latest restart ends.
+	backAt time.Time
 	// asked is when a gate last had it render or read a prompt.
 	asked time.Time
 	// computedAt is when it last finished a step for a client.
@@ -223,6 +225,7 @@ func (e *engine) restart(after time.Duration) {
 }
 
 func (e *engine) startAfter(loading time.Duration) {
+	e.change(func() { e.backAt = time.Now().Add(loading) })
 	if retry.Sleep(e.run.ctx, loading) == nil {
 		e.run.note(-1, "%s is back", e.name)
 		e.start(e.address.String())

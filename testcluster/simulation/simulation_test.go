@@ -145,6 +145,9 @@ func TestRareSeeds(t *testing.T) {
 		"a bystander loses both servers":                       450685,
 		"a first request waits for a frozen server's counters": 670800,
 		"a queued second attempt outlives the first":           671025,
+		"a server hangs during a dropout":                      770437,
+		"good answers end between a broken server's errors":    731534,
+		"all servers restart twice":                            750365,
 		"only one full server frees seats":                     371581,
 	} {
 		t.Run(name, func(t *testing.T) { simulate(t, seed) })

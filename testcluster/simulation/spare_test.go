@@ -542,6 +542,10 @@ func TestSimulation_Spares(t *testing.T) {
 // These situations are too rare for the sample to draw them.
 func TestRareSeeds_Spares(t *testing.T) {
 	for name, seed := range map[string]uint64{
+		"a server computes for a client that has left":   760002,
+		"a pass is renewed during a burst":               760197,
+		"a stream reaches a spare before the first poll": 780103,
+		"no canary reaches a hung engine":                780466,
 		"the only server blocks after its restart":       121189,
 		"starts fail while another group needs the GPU":  121372,
 		"two of three servers become slow":               121472,

@@ -207,7 +207,10 @@ func (h *heldRequest) charge() {
 // for up to routing.MaxStartWait, and reports whether it has. It also keeps the connection of a
 // client alive that has no response yet.
 func (g *Gate) extendHoldIfStarting(call *call) bool {
-	starting := g.cfg.Cluster.Primary(call.Group).Starting
+	primary := g.cfg.Cluster.Primary(call.Group)
+	// A request that was running at the crash may cause the next one, and double the outage.
+	awaitsRestart := routing.AwaitsRestart(primary, g.cfg.Limits.HoldTime, call.out) && !call.allowance().HasLost()
+	starting := primary.Starting || awaitsRestart
 	if starting {
 		starting = call.extendHold()
 	}

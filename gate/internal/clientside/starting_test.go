@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -109,6 +110,61 @@ func TestHold_EndsWithTheCauseIfNoServerStarts(t *testing.T) {
 			if res.StatusCode != http.StatusServiceUnavailable || !strings.Contains(string(body), want) {
 				t.Errorf("%s: %s, want %q", res.Status, body, want)
 			}
+		})
+	}
+}
+
+func TestHold_WhileTheOnlyServerRestarts(t *testing.T) {
+	for name, c := range map[string]struct {
+		holdTime   time.Duration
+		retryCount string
+		crashes    bool
+		want       int
+	}{
+		"a new request":              {want: http.StatusOK},
+		"an SDK's first try":         {retryCount: "0", want: http.StatusOK},
+		"an SDK's retry":             {retryCount: "1", want: http.StatusServiceUnavailable},
+		"a request that was running": {crashes: true, want: http.StatusServiceUnavailable},
+		"the user's own hold time":   {holdTime: time.Minute, want: http.StatusServiceUnavailable},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := gatetest.NewWorld(t)
+				restarting := gate.Primary{Exists: true, Restarting: true}
+				settings := func(cfg *gate.Config) {
+					cfg.Limits = gate.Limits{HoldTime: c.holdTime}
+					cfg.Resume = resume.Always
+				}
+				var crashed atomic.Bool
+				server := w.Add("n1", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+					if c.crashes && r.Method == http.MethodPost && !crashed.Swap(true) {
+						w.SetPrimary(restarting)
+						panic(http.ErrAbortHandler)
+					}
+				}), settings)
+				entry := w.Add("n2", nil, settings)
+				if c.crashes {
+					w.Serve(server, 1)
+				} else {
+					w.SetPrimary(restarting)
+				}
+				defer time.AfterFunc(5*time.Minute, func() { w.Serve(server, 2) }).Stop()
+
+				body := strings.NewReader(`{"model":"m","prompt":"p"}`)
+				url := "http://" + entry.Address + "/v1/completions"
+				req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, url, body)
+				req.Header.Set("X-Stainless-Retry-Count", c.retryCount)
+				client := gatetest.Browser(t)
+				client.Timeout = time.Hour
+				res, err := client.Do(req)
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer res.Body.Close()
+				if res.StatusCode != c.want {
+					t.Errorf("got %s, want %d", res.Status, c.want)
+				}
+			})
 		})
 	}
 }

@@ -39,13 +39,18 @@ type Primary struct {
 	// started, or a new server is slow with its first request. It is also set while the primary is a
 	// spare that is handing over.
 	Starting bool `json:",omitempty"`
+	// Restarting is set while there is no primary, but a node is restarting a server that has worked.
+	Restarting bool `json:",omitempty"`
 	// HasSpare is set if the group has a spare, which starts once the group has no server.
 	HasSpare bool `json:",omitempty"`
 	// SpareFailed is set while there is no primary, and a spare of the group cannot start.
 	SpareFailed bool `json:",omitempty"`
 }
 
-// MaxStartWait is how long Primary.Starting extends a request's hold time. It allows for another
+// DefaultHoldTime is how long a request waits without a server, unless the user has set a limit.
+const DefaultHoldTime = 30 * time.Second
+
+// MaxStartWait is how long a starting server extends a request's hold time. It allows for another
 // group's spare to drain, and for two of the longest starts.
 const MaxStartWait = 30 * time.Minute
 
@@ -54,7 +59,7 @@ const MaxStartWait = 30 * time.Minute
 func (p Primary) TimeoutReason(waited time.Duration) string {
 	reason := "timed out after waiting " + waited.String()
 	switch {
-	case p.Starting:
+	case p.Starting || p.Restarting:
 		return reason + " for a model server to start (see hactl status)"
 	case p.SpareFailed:
 		return reason + ", and the model's spare fails to start (see hactl status)"

@@ -35,6 +35,16 @@ func WarmsUp(record *pb.Instance) bool {
 	return loading && strings.Contains(record.GetReason(), FirstRequest)
 }
 
+// RestartingPrefix begins the reason of a server that has worked, and is starting again. Other nodes
+// read it too.
+const RestartingPrefix = "restarting"
+
+// Restarts reports whether a server's node expects it back from a restart.
+func Restarts(record *pb.Instance) bool {
+	ready := record.GetState() == pb.InstanceState_INSTANCE_STATE_READY
+	return !ready && strings.HasPrefix(record.GetReason(), RestartingPrefix)
+}
+
 // Uncured ends the reason of a server that is still wrong after a restart.
 const Uncured = ", also after a restart"
 

@@ -343,6 +343,36 @@ func TestAttach_SaysHowLongItStarts(t *testing.T) {
 	})
 }
 
+// Requests wait for a server whose reason says that it is restarting.
+func TestAttach_SaysThatItRestarts(t *testing.T) {
+	t.Parallel()
+	s := run(t, idle, nil)
+	watched := &attached{child: s.Child}
+	loading := instance.Status{State: pb.InstanceState_INSTANCE_STATE_LOADING, Reason: "503"}
+	want := func(state State, reason string) {
+		t.Helper()
+		watched.awaitStart(state, loading) // the start is timed from here
+		if got := watched.awaitStart(state, loading).Reason; got != reason {
+			t.Errorf("start %d: got %q, want %q", state.Life, got, reason)
+		}
+	}
+
+	first := s.phase(Running, 1)
+	want(first, "503")
+	watched.awaitStart(first, instance.Status{State: pb.InstanceState_INSTANCE_STATE_READY})
+
+	s.crashed(first.Life, "it hangs")
+	second := s.phase(Running, 2)
+	want(second, "restarting: 503")
+	watched.start.since = time.Now().Add(-2 * time.Minute)
+	want(second, "restarting for 2 min: 503")
+	watched.start.since = time.Now().Add(-maxRestart)
+	want(second, "starting for 10 min: 503")
+
+	s.crashed(second.Life, "it was not ready in time")
+	want(s.phase(Running, 3), "503")
+}
+
 // One that has just been started is not READY because the one before was: with another model it
 // would pass for the server of that.
 func TestAttach_StartedAnew(t *testing.T) {

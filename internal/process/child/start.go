@@ -9,8 +9,13 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/health/usable"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
+
+// maxRestart is for how long a restart keeps requests waiting. It is the timeout of OpenAI's and
+// Anthropic's SDKs.
+const maxRestart = 10 * time.Minute
 
 // start is how the newest life gets up. All watches share it: one that begins late must not take
 // its server for new.
@@ -64,8 +69,23 @@ func (a *attached) awaitStart(s State, now instance.Status) instance.Status {
 	if limit > 0 && lasts > limit {
 		a.child.crashed(s.Life, fmt.Sprintf("the model server was not ready within %v: %s", limit, now.Reason))
 	}
-	if minutes := int(lasts.Minutes()); minutes > 0 { // each new text is written to the log of the cluster
-		now.Reason = strings.TrimSuffix(fmt.Sprintf("starting for %d min: %s", minutes, now.Reason), ": ")
-	}
+	restarting := lasts > 0 && lasts < maxRestart && a.child.lastStartSucceeded()
+	now.Reason = describeStart(now.Reason, lasts, restarting)
 	return now
+}
+
+// describeStart adds to a server's reason that it is starting. It gives only whole minutes, because
+// each new text is written to the cluster's log.
+func describeStart(reason string, lasts time.Duration, restarting bool) string {
+	if !restarting && lasts < time.Minute {
+		return reason
+	}
+	activity := "starting"
+	if restarting {
+		activity = usable.RestartingPrefix
+	}
+	if lasts >= time.Minute {
+		activity += fmt.Sprintf(" for %d min", int(lasts.Minutes()))
+	}
+	return strings.TrimSuffix(activity+": "+reason, ": ")
 }

@@ -82,6 +82,13 @@ func (a *attached) Restart() (down, lastStart time.Duration, hopeful bool) {
 		c.state.Phase != Failed
 }
 
+// lastStartSucceeded reports whether the server has been up, and no start has failed since.
+func (c *Child) lastStartSucceeded() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.upLife != 0 && !c.startFailed
+}
+
 // Starting reports whether the server's process runs, and is not up yet.
 func (a *attached) Starting() bool {
 	c := a.child
