@@ -148,7 +148,7 @@ func Even(servers []Server) {
 		return
 	}
 	bySize := !slices.ContainsFunc(servers, func(s Server) bool { return s.Window == 0 })
-	largest := slices.MaxFunc(servers, func(a, b Server) int { return cmp.Compare(a.Seats, b.Seats) })
+	largest := mostSeats(servers)
 	load := func(s Server) float64 {
 		if s.Degraded != "" {
 			return math.Inf(1)
@@ -178,6 +178,25 @@ func (s Server) size(largest Server) int {
 		return min(s.Window, largest.Window)
 	}
 	return s.Window
+}
+
+// mostSeats returns the server with the most Seats. There must be one.
+func mostSeats(servers []Server) Server {
+	return slices.MaxFunc(servers, func(a, b Server) int { return cmp.Compare(a.Seats, b.Seats) })
+}
+
+// LimitGuesses reduces the guessed window of each server with a queue to its size. Otherwise a burst
+// would pile up at the one server that has not been found full yet.
+func LimitGuesses(servers []Server) {
+	if len(servers) == 0 {
+		return
+	}
+	largest := mostSeats(servers)
+	for i, server := range servers {
+		if server.Queued > 0 {
+			servers[i].Window = server.size(largest)
+		}
+	}
 }
 
 // Spill keeps the order of servers, but puts the degraded ones last.

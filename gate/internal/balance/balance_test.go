@@ -154,3 +154,22 @@ func TestOverflow_DisplacesTheSameConversation(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+func TestLimitGuesses(t *testing.T) {
+	full := Server{Report: Report{Learned: true, Window: 5, Seats: 4}}
+	for name, c := range map[string]struct {
+		report Report
+		want   int
+	}{
+		"it has a queue at the same load": {Report{Learned: true, Window: 16, MostSeated: 4, Queued: 2}, 5},
+		"it has no queue":                 {Report{Learned: true, Window: 16, MostSeated: 4}, 16},
+		"it has run more":                 {Report{Learned: true, Window: 16, MostSeated: 5, Queued: 2}, 16},
+		"its capacity is declared":        {Report{Window: 16, MostSeated: 4, Queued: 2}, 16},
+	} {
+		servers := []Server{full, {Report: c.report}}
+		LimitGuesses(servers)
+		if got := servers[1].Window; got != c.want {
+			t.Errorf("%s: its window is %d, want %d", name, got, c.want)
+		}
+	}
+}

@@ -175,6 +175,7 @@ func (p *pool) adjustReports(servers []balance.Server) {
 	competing := p.queue.clients.Several(now) || balance.AnyShared(servers)
 	awaitsServers := p.isRecovering(now, len(servers))
 	hasAdapters := balance.AnyMixed(servers)
+	balance.LimitGuesses(servers)
 
 	for i := range servers {
 		server := &servers[i]
