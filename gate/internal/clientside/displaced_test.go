@@ -157,6 +157,23 @@ func TestDrain_TheSuspectOfAnEarlierStallStays(t *testing.T) {
 	})
 }
 
+func TestDrain_ALongPromptStaysOnceItMayBeRunning(t *testing.T) {
+	for waited, stays := range map[time.Duration]bool{time.Second: false, time.Minute: true} {
+		synctest.Test(t, func(t *testing.T) {
+			request, p := newWaitingCall(t, nil)
+			request.resendAllowed = true
+			request.Info.Streams = true
+			request.Length = balance.MinLongPrompt
+
+			wait.Elapse(waited)
+			p.leaveDraining([]*exchange.Attempt{request.attempt}, balance.Report{}, []balance.Server{{Node: "n2"}})
+			if cause := request.Cause(); (cause == nil) != stays {
+				t.Errorf("after %v, it is canceled by %v", waited, cause)
+			}
+		})
+	}
+}
+
 func TestPool_FollowsTheLoadOfOtherGatesBetweenRequests(t *testing.T) {
 	for name, c := range map[string]struct {
 		shared  bool
