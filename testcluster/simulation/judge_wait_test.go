@@ -157,7 +157,8 @@ func (r *run) sampleWaits() {
 	anyReachable := r.countServers(func(e *engine) bool { return e.http != nil && !e.unreachable }) > 0
 	verifying := r.countServers(func(e *engine) bool { return time.Since(e.asked) < s }) > 0
 	serving := r.countServers((*engine).serves)
-	working := r.countServers((*engine).works)
+	regular := r.engines[:len(r.engines)-r.spares.count]
+	missing := r.countServers(func(e *engine) bool { return !e.works() && slices.Contains(regular, e) })
 	oneServes := serving == 1
 	free := make([]bool, len(r.clients))
 	for i, c := range r.clients {
@@ -174,7 +175,7 @@ func (r *run) sampleWaits() {
 		r.blackoutAt = r.now()
 	}
 	r.cutOff = r.cutOff || !anyReachable
-	if working < len(r.hosts)-r.spares.count {
+	if missing > 0 {
 		r.reducedAt = time.Now()
 	}
 	for id, at := range jobs {
