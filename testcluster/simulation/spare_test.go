@@ -546,6 +546,7 @@ func TestRareSeeds_Spares(t *testing.T) {
 		"a pass is renewed during a burst":               760197,
 		"a stream reaches a spare before the first poll": 780103,
 		"a spare drains during a long prompt":            800018,
+		"the chats of two keys pass a batch":             720189,
 		"no canary reaches a hung engine":                780466,
 		"the only server blocks after its restart":       121189,
 		"starts fail while another group needs the GPU":  121372,

@@ -79,10 +79,13 @@ func (q *queue) overtaking(servers []balance.Server) func(*ticket) bool {
 	return func(t *ticket) bool {
 		// An ordinary request cannot delay a client that has only urgent ones.
 		clients := len(competitors)
-		if !t.yields && !t.hurries {
+		isOrdinary := !t.yields && !t.hurries
+		if isOrdinary {
 			clients = len(ordinary)
 		}
-		contested := clients > 1 || otherGates
+		// Nor does it take another's place if only requests that yield make the pool full.
+		hasOwnPlace := isOrdinary && q.countUnyielding() < places
+		contested := (clients > 1 && !hasOwnPlace) || otherGates
 		share := max(1, places/max(1, clients))
 		withinShare := !contested || q.countAhead(t.standing) < share
 		moreUrgent := t.rank < last || (someYield && !t.yields)
@@ -95,6 +98,16 @@ func (q *queue) overtaking(servers []balance.Server) func(*ticket) bool {
 func (q *queue) countAhead(own standing) (count int) {
 	for other, places := range q.placed {
 		if other.client == own.client && other.rank <= own.rank {
+			count += places
+		}
+	}
+	return count
+}
+
+// countUnyielding counts the places of requests with at least the default priority. The caller holds mu.
+func (q *queue) countUnyielding() (count int) {
+	for other, places := range q.placed {
+		if !other.yields {
 			count += places
 		}
 	}
