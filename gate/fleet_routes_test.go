@@ -292,6 +292,21 @@ func TestFleet_FullDiskNeverSelectsTheWrongModel(t *testing.T) {
 	})
 }
 
+func TestFleet_AModelNamedBeyondTheSpoolLimit(t *testing.T) {
+	server := func(_, group string, w http.ResponseWriter, r *http.Request) {
+		if _, err := io.Copy(io.Discard, r.Body); err == nil {
+			fmt.Fprint(w, group)
+		}
+	}
+	limit := 2 * fleetSettings().Limits.KeptBody
+	file := strings.Repeat("x", 2*int(limit))
+	eachEntry(t, server, func(f *fleet) {
+		f.expect("POST /predict", formWith("file", file, "model", "churn"), "413", asForm...)
+		f.expect("POST /predict", formWith("file", file, "model", "fraud"), "200 fraud", asForm...)
+		f.expect("POST /predict", formWith("model", "churn", "file", file), "200 churn", asForm...)
+	}, func(c *gate.Config) { c.Limits.SpoolBody = limit })
+}
+
 func TestFleet_OwnPathsLeadToModel(t *testing.T) {
 	eachEntry(t, tellGroup, func(f *fleet) {
 		f.expect("POST /churn", `{"model":"chat"}`, "200 churn")
