@@ -36,6 +36,8 @@ type gateState struct {
 	newlyAvoided bool
 	// outputAt is when it last saw output, or 0 if it never has.
 	outputAt time.Duration
+	// computedAt is when the server was last known to use its CPU, or 0.
+	computedAt time.Duration
 	// badAnswersAt is when the run of bad answers last grew while it was suspicious.
 	badAnswersAt time.Duration
 
@@ -87,6 +89,9 @@ func (j *Judge) Work(now time.Time, work evidence.Work) {
 	gate.work = work
 	if work.Busy {
 		gate.waited = true
+	}
+	if work.CPU == evidence.CPUBusy {
+		gate.computedAt = j.watched
 	}
 	if work.Avoided && !previous.Avoided {
 		gate.newlyAvoided = true
@@ -191,7 +196,8 @@ func (j *Judge) mayBeWorking(waited time.Duration) bool {
 	if waited >= workingFactor*j.limits.Prefill {
 		return false
 	}
-	if work.CPU == evidence.CPUBusy {
+	// One that has just finished needs the time to respond to a canary.
+	if j.gate.computedAt > 0 && j.watched-j.gate.computedAt < j.limits.Idle {
 		return true
 	}
 	hasRequest := work.Waiting > 0 || work.Unanswered > 0

@@ -229,6 +229,8 @@ func TestJudge_ComputingForAClientThatHasLeft(t *testing.T) {
 	t.Run("it stops computing", func(t *testing.T) {
 		g := abandoned(t)
 		g.work.CPU = evidence.CPUIdle
+		g.pass(quick.Idle-quick.Interval, nil)
+		g.want(t, stReady, "")
 		g.pass(2*quick.Idle, nil)
 		g.want(t, stFailed, "canaries failed")
 	})
