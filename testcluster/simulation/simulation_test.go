@@ -149,6 +149,7 @@ func TestRareSeeds(t *testing.T) {
 		"good answers end between a broken server's errors":    731534,
 		"all servers restart twice":                            750365,
 		"a burst comes before all servers are found full":      771643,
+		"a long prompt follows others that have no output yet": 810629,
 		"only one full server frees seats":                     371581,
 	} {
 		t.Run(name, func(t *testing.T) { simulate(t, seed) })

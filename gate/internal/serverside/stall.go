@@ -175,7 +175,11 @@ func (s *Server) findCauses(now, since time.Time, status InstanceStatus, waiting
 		lastWell = now.Add(-unresponsive)
 	}
 	candidates := slices.DeleteFunc(s.runningAttempts(), func(attempt *exchange.Attempt) bool {
-		cameLater := attempt.SentAt().After(since.Add(causeAfter)) && !cameAround(attempt, lastWell)
+		latest := since.Add(causeAfter)
+		if !status.counted() && attempt.Request.Length >= balance.MinLongPrompt && s.isLarge(attempt) {
+			latest = since.Add(causeBefore) // the silence may have begun with the prompts of others
+		}
+		cameLater := attempt.SentAt().After(latest) && !cameAround(attempt, lastWell)
 		return !attempt.Request.Info.NeedsEngine || attempt.Outputs() > 0 || cameLater
 	})
 	if len(candidates) == 0 {
