@@ -174,6 +174,30 @@ func TestDrain_ALongPromptStaysOnceItMayBeRunning(t *testing.T) {
 	}
 }
 
+func TestRace_ALongSecondAttemptOutlastsTheStall(t *testing.T) {
+	for ran, continues := range map[time.Duration]bool{time.Second: false, 10 * time.Second: true} {
+		synctest.Test(t, func(t *testing.T) {
+			request, p := newWaitingCall(t, nil)
+			request.Info.Generates = true
+			other := request.fork("")
+			_, _ = other.beginAttempt(t.Context(), p.target("n2"), http.MethodPost)
+			request.second = &secondAttempt{
+				call:         other,
+				first:        request.attempt,
+				waitingSince: request.attempt.WaitingSince(),
+				cause:        exchange.ErrStalled,
+				cancel:       func() {},
+			}
+
+			wait.Elapse(ran)
+			endNeedlessRace(request.attempt, false)
+			if got := request.second != nil; got != continues {
+				t.Errorf("after %v, it continues: %v", ran, got)
+			}
+		})
+	}
+}
+
 func TestPool_FollowsTheLoadOfOtherGatesBetweenRequests(t *testing.T) {
 	for name, c := range map[string]struct {
 		shared  bool

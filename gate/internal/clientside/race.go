@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/hastate/hastate/gate/internal/balance"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/protocol"
 )
@@ -401,10 +402,20 @@ func endNeedlessRace(first *exchange.Attempt, inTrouble bool) {
 	// Each delivery ends the attempt's current wait.
 	delivered := first.WaitingSince() != call.second.waitingSince
 	streamWaits := call.second.fellSilent || call.second.displaced
-	streamStalled := streamWaits && errors.Is(call.second.cause, exchange.ErrStalled)
-	if delivered || (!inTrouble && !streamStalled) {
+	mustDeliver := errors.Is(call.second.cause, exchange.ErrStalled) && (streamWaits || call.second.mayBeAhead())
+	if delivered || (!inTrouble && !mustDeliver) {
 		call.dropSecond(first)
 	}
+}
+
+// mayBeAhead reports whether the second attempt has been generating a whole response for a while. The
+// first one may have only waited in the stalled server's queue.
+func (s *secondAttempt) mayBeAhead() bool {
+	call := s.call
+	call.mu.Lock()
+	defer call.mu.Unlock()
+	running := call.attempt != nil && call.attempt.Active()
+	return running && call.Info.SilentWhileItWorks() && time.Since(call.attemptBegan) >= balance.StallTime
 }
 
 // adoptSecond waits for the second attempt after the first has failed. It returns its target if it
