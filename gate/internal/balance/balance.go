@@ -185,8 +185,8 @@ func mostSeats(servers []Server) Server {
 	return slices.MaxFunc(servers, func(a, b Server) int { return cmp.Compare(a.Seats, b.Seats) })
 }
 
-// LimitGuesses reduces the guessed window of each server with a queue to its size. Otherwise a burst
-// would pile up at the one server that has not been found full yet.
+// LimitGuesses reduces the guessed window of each server with a queue to that of the largest one that
+// has been full: see size. Otherwise a burst would pile up at the last server to be found full.
 func LimitGuesses(servers []Server) {
 	if len(servers) == 0 {
 		return

@@ -11,7 +11,7 @@ import (
 const headerRetryCount = "X-Stainless-Retry-Count"
 
 // AwaitsRestart reports whether a request that no server has had waits beyond its hold time for a
-// server that is being restarted. A hold time that the user has chosen stays a limit. An SDK's retry
+// server that is being restarted. Any hold time but the default stays a fixed limit. An SDK's retry
 // may be the request that crashed the server, which without a gate would not reach it again.
 func AwaitsRestart(primary Primary, holdTime time.Duration, request *http.Request) bool {
 	if !primary.Restarting || holdTime != DefaultHoldTime {

@@ -36,7 +36,7 @@ func WarmsUp(record *pb.Instance) bool {
 }
 
 // RestartingPrefix begins the reason of a server that has worked, and is starting again. Other nodes
-// read it too.
+// read it too. The reasons with which a reload or a rollout stops a server begin in the same way.
 const RestartingPrefix = "restarting"
 
 // Restarts reports whether a server's node expects it back from a restart.
