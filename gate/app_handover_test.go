@@ -156,3 +156,15 @@ func TestAppTable_ARenewedPassKeepsTheConnections(t *testing.T) {
 		t.Error("a new process is reached through the connections to the old one")
 	}
 }
+
+func TestAppTable_HasAHoldTimeOnlyIfTheUserHasSetOne(t *testing.T) {
+	for _, holdTime := range []time.Duration{0, 30 * time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			n := gatetest.NewWorld(t).Add("n1", nil, func(c *gate.Config) { c.Limits.HoldTime = holdTime })
+			table := gate.NewReloader(n.Gate).AppTable(nil, nil)
+			if got := table.Settings.Limits.HoldTime; got != holdTime {
+				t.Errorf("the hold time is %v, want %v", got, holdTime)
+			}
+		})
+	}
+}

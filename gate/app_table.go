@@ -36,9 +36,13 @@ type AppTable struct {
 // see WithPasses.
 func (r *Reloader) AppTable(groups []string, peers map[string]Peer) *AppTable {
 	cfg := &r.gate.cfg
+	settings := cfg.forApp()
+	if !r.gate.shared.Limits.HoldTimeIsSet {
+		settings.Limits.HoldTime = 0 // the application gate must see that it is the default too
+	}
 	return &AppTable{
 		RoutingTable: *r.gate.table(groups, peers, cfg.Node),
-		Settings:     cfg.forApp(),
+		Settings:     settings,
 		KeyOptions:   cfg.APIKeys.options(),
 		Node:         cfg.Node,
 		HasServer:    len(cfg.Instances) > 0,

@@ -16,7 +16,6 @@ import (
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/gate/internal/exchange"
-	"github.com/hastate/hastate/gate/internal/routing"
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/cluster/vip"
 	"github.com/hastate/hastate/internal/primary/traffic"
@@ -214,7 +213,7 @@ type Limits struct {
 	// balanced group.
 	Held int
 	// HoldTime is how long a request may wait for a primary. In the queue of a balanced group, it
-	// waits without a time limit. The default of 30 s is extended while Primary.Restarting is set.
+	// waits without a time limit. If it is zero, the default is extended while Primary.Restarting is set.
 	HoldTime time.Duration
 	// KeptBytes is the memory for all buffered requests and output, with their copies.
 	KeptBytes int64
@@ -240,7 +239,7 @@ type Limits struct {
 var DefaultLimits = Limits{
 	Requests:    16384,
 	Held:        4096,
-	HoldTime:    routing.DefaultHoldTime,
+	HoldTime:    30 * time.Second,
 	KeptBytes:   512 << 20,
 	KeptBody:    32 << 20,
 	SpoolBytes:  16 << 30,

@@ -108,11 +108,13 @@ func assemble(cfg Config, view *routing.View) (*Gate, error) {
 	}
 
 	// Fill in the defaults.
+	holdTimeIsSet := cfg.Limits.HoldTime != 0
 	cfg.Limits = cfg.Limits.withDefaults()
 	cfg.Group = groupOf(cfg)
 	cfg.Logger = loggerOrDiscard(cfg.Logger)
 
 	g := &Gate{cfg: cfg, log: cfg.Logger, pass: rand.Text(), shared: newShared(&cfg, view)}
+	g.shared.Limits.HoldTimeIsSet = holdTimeIsSet
 	g.spool = &buffer.Spool{Fallback: cfg.SpoolDir}
 	if cfg.app != nil {
 		g.spool = &cfg.app.spool

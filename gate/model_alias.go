@@ -106,7 +106,7 @@ func (c *checker) isAlias(model string) (bool, *protocol.Failure) {
 			return false, failure
 		}
 		primary := c.shared.Cluster.Primary(call.Group)
-		starting := primary.Starting || routing.AwaitsRestart(primary, c.cfg.Limits.HoldTime, c.r)
+		starting := primary.Starting || routing.AwaitsRestart(primary, c.shared.Limits.HoldTimeIsSet, c.r)
 		if starting && time.Since(call.Began) < routing.MaxStartWait {
 			waitingSince = time.Now() // the hold time does not run while a server starts
 		}

@@ -209,7 +209,7 @@ func (h *heldRequest) charge() {
 func (g *Gate) extendHoldIfStarting(call *call) bool {
 	primary := g.cfg.Cluster.Primary(call.Group)
 	// A request that was running at the crash may cause the next one, and double the outage.
-	awaitsRestart := routing.AwaitsRestart(primary, g.cfg.Limits.HoldTime, call.out) && !call.allowance().HasLost()
+	awaitsRestart := routing.AwaitsRestart(primary, g.cfg.Limits.HoldTimeIsSet, call.out) && !call.allowance().HasLost()
 	starting := primary.Starting || awaitsRestart
 	if starting {
 		starting = call.extendHold()

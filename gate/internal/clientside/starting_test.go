@@ -126,6 +126,7 @@ func TestHold_WhileTheOnlyServerRestarts(t *testing.T) {
 		"an SDK's retry":             {retryCount: "1", want: http.StatusServiceUnavailable},
 		"a request that was running": {crashes: true, want: http.StatusServiceUnavailable},
 		"the user's own hold time":   {holdTime: time.Minute, want: http.StatusServiceUnavailable},
+		"the default, written out":   {holdTime: 30 * time.Second, want: http.StatusServiceUnavailable},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -68,6 +68,8 @@ type Limits struct {
 	Held int
 	// HoldTime is how long a request may wait without a server.
 	HoldTime time.Duration
+	// HoldTimeIsSet reports whether the user has chosen it.
+	HoldTimeIsSet bool
 	// KeptBytes is how much the gate may buffer for all requests.
 	KeptBytes int64
 	// KeptBody is the size of the largest body that the gate buffers.

@@ -47,9 +47,6 @@ type Primary struct {
 	SpareFailed bool `json:",omitempty"`
 }
 
-// DefaultHoldTime is how long a request waits without a server, unless the user has set a limit.
-const DefaultHoldTime = 30 * time.Second
-
 // MaxStartWait is how long a starting server extends a request's hold time. It allows for another
 // group's spare to drain, and for two of the longest starts.
 const MaxStartWait = 30 * time.Minute

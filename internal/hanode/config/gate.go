@@ -114,6 +114,8 @@ func defaultGateOptions() Gate {
 	// They follow the memory limit.
 	limits.Requests = 0
 	limits.KeptBytes = 0
+	// The gate extends its own default during a restart, but not a value that the user has written.
+	limits.HoldTime = 0
 	return Gate{
 		Limits:         limits,
 		Routes:         []Route{},
@@ -196,7 +198,8 @@ func bindGateFlags(fs *pflag.FlagSet, o *Gate) {
 			"comma-separated; if set, those headers are dropped from other clients")
 	fs.BoolVar(&o.RewriteHost, "gate-rewrite-host", o.RewriteHost,
 		"send the model server its own address as Host instead of the client's (the ollama preset does this by itself)")
-	fs.DurationVar(&o.Limits.HoldTime, "gate-hold-time", o.Limits.HoldTime, "how long a request may wait for a primary")
+	fs.DurationVar(&o.Limits.HoldTime, "gate-hold-time", o.Limits.HoldTime,
+		"how long a request may wait for a primary (default 30s, and longer while the last server restarts)")
 }
 
 // Unused reports whether features of the gate are set although it is disabled. That is no error,

@@ -116,7 +116,9 @@ gate:
     # requests: 0 is 16384, or fewer if the process has less than 7 GiB of memory.
     requests: 0
     held: 4096
-    hold_time: 30s
+    # hold_time: 0s is 30s, and up to 10 minutes while the last server restarts. Any other value is
+    # also the limit in a restart.
+    hold_time: 0s
     # Memory for buffered requests and output, with all copies, and the largest body to buffer.
     # kept_bytes: 0 is a quarter of the memory limit, up to 512MiB.
     kept_bytes: 0
