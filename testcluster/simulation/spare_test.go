@@ -567,6 +567,8 @@ func TestRareSeeds_Spares(t *testing.T) {
 		"a chat pauses beside another gate's requests":   640438,
 		"a server freezes just after its output":         680381,
 		"a second attempt is on a leaving spare":         500351,
+		"a first burst meets a large server":             700079,
+		"a first burst meets gauges that lag":            740154,
 	} {
 		t.Run(name, func(t *testing.T) { simulateSpares(t, seed) })
 	}

@@ -10,8 +10,9 @@ const (
 	windowSample = 600 * time.Millisecond
 	// initialWindow is where a slow start begins.
 	initialWindow = 16
-	// maxUnseenWindow is how far a window doubles before the server has shown any running request.
-	maxUnseenWindow = 4 * initialWindow
+	// maxUnseenWindow is how far a window grows fast before the server has shown any running request.
+	// It is a common default for the size of a batch.
+	maxUnseenWindow = 256
 	// seatsMemory is short, because a server has fewer seats while its prompts are long.
 	seatsMemory = 5 * time.Minute
 )
@@ -86,7 +87,7 @@ func (w *Window) Probe(now time.Time, running, queued int) {
 func (w *Window) grow(r reading) {
 	size := r.enough() // it may still be reading the prompts of a burst
 	if r.queued == 0 && (!w.wasFull() || r.running >= w.Size) {
-		size = r.running + r.running/2
+		size = 2 * r.running
 	}
 	if w.probed && !w.settled && size > w.Size {
 		w.Size = size
@@ -121,7 +122,7 @@ func (w *Window) Observe(now time.Time, running, queued, load int) {
 
 	// Output without running requests shows that the counts are old, but not how large the server is.
 	hadOutput := w.output != w.sampledOutput && elapsed < 3*windowSample
-	worksUnseen := hadOutput && r.running == 0 && 2*w.Size <= maxUnseenWindow
+	worksUnseen := hadOutput && r.running == 0 && w.Size < maxUnseenWindow
 	w.sampledOutput = w.output
 
 	switch hadQueue := w.last.queued > 0 && elapsed < 3*windowSample; {
@@ -138,8 +139,10 @@ func (w *Window) Observe(now time.Time, running, queued, load int) {
 	case r.queued > 0:
 		w.Size = max(w.Size, r.enough())
 	case r.running < w.Size && (w.peak < w.Size || hadQueue): // the window is not what limits the server
-	case w.probed && !w.wasFull() && (r.running >= initialWindow || worksUnseen): // its counts may lag behind
+	case w.probed && !w.wasFull() && r.running >= initialWindow: // its counts may lag behind
 		w.Size *= 2
+	case w.probed && !w.wasFull() && worksUnseen:
+		w.Size = min(4*w.Size, maxUnseenWindow) // no request should wait for counts that are seconds away
 	case w.probed && (r.running > w.Size/2 || w.admitted < 2*w.Size):
 		// It is nearly full, or its requests have not reached the scheduler yet. Probes will show
 		// if it has room.

@@ -48,7 +48,7 @@ func TestWindow_SlowStartKeepsTheFirstBurstAtTheGates(t *testing.T) {
 		var running, queued [lag]int
 		for i := range 200 {
 			load := min(3*capacity, w.Size)
-			if load > max(initialWindow, capacity+capacity/2) ||
+			if load > max(initialWindow, 2*capacity) ||
 				i >= 10 && load < capacity ||
 				i >= 60 && load > capacity+max(1, capacity/16) {
 				t.Fatalf("capacity %d: %d requests are at the server after %v", capacity, load, time.Duration(i)*step)
@@ -97,8 +97,8 @@ func TestWindow_DoublesForShortRequestsButNotForABusyFrontEnd(t *testing.T) {
 	}
 }
 
-func TestWindow_DoublesIfOutputShowsThatTheGaugesLag(t *testing.T) {
-	for output, want := range map[uint64]int{0: initialWindow + 2, 3: 2 * initialWindow} {
+func TestWindow_GrowsFastIfOutputShowsThatTheGaugesLag(t *testing.T) {
+	for output, want := range map[uint64]int{0: initialWindow + 2, 3: 4 * initialWindow} {
 		w, now := SlowStart(), time.Now()
 		w.Observe(now, 0, 0, 1)
 		w.CountOutput(output)
@@ -109,10 +109,10 @@ func TestWindow_DoublesIfOutputShowsThatTheGaugesLag(t *testing.T) {
 	}
 }
 
-func TestWindow_OutputAloneDoublesItOnlyTwice(t *testing.T) {
+func TestWindow_OutputAloneGrowsItFastOnlyTwice(t *testing.T) {
 	w, now := SlowStart(), time.Now()
 	w.Observe(now, 0, 0, 1)
-	for i, want := range []int{32, 64, 72} {
+	for i, want := range []int{64, 256, 288} {
 		now = now.Add(windowSample)
 		w.CountOutput(uint64(i + 1))
 		w.Observe(now, 0, 0, w.Size)
