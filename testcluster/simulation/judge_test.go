@@ -17,8 +17,13 @@ const (
 	maxStuck = 10 * s
 	// stallNotice is how long a silence must last to be more than a slow step.
 	stallNotice = 5 * s
+	// lossNotice is the same for a host: the time until the next poll, and until that is late.
+	lossNotice = s
 	// sdkTries is how often an SDK sends a request.
 	sdkTries = 3
+	// emptyStreamTries is how many servers a stream without output may lose. No SDK retries it, but a
+	// bystander of the first crash must finish.
+	emptyStreamTries = 2
 	// logLine is the job of a line that a gate has logged.
 	logLine = -2
 )
@@ -45,7 +50,7 @@ func judgeRequests(gated, twin *run) (all []violation) {
 	for id, j := range gated.jobs {
 		got, direct := gated.results[id], twin.results[id]
 		outages := len(gated.sites[gated.clientOf(id).site].outages)
-		if got.crashed-min(got.crashedUnseen, outages) > sdkTries {
+		if got.crashed-min(got.crashedUnseen, outages) > gated.maxCrashes(id) {
 			report("crashed too many servers", id, "%d", got.crashed)
 		}
 		if j.fatal {
@@ -57,7 +62,7 @@ func judgeRequests(gated, twin *run) (all []violation) {
 			case c.err == nil && c.text != j.answer(0, j.tokens):
 				report("wrong content", id, "got %q", c.text)
 			case !c.failed():
-			case c.lostServers >= sdkTries: // nothing tells it from the cause of those crashes
+			case c.mayBeFatal(j):
 			case gated.lostWithItsVersion(id, c):
 			case c.servable:
 				report("failed beside a healthy server", id, "%v", c.err)
@@ -89,6 +94,20 @@ func judgeRequests(gated, twin *run) (all []violation) {
 		}
 	}
 	return all
+}
+
+// maxCrashes is how many servers a fatal job may bring down. It has no output before it does. If its
+// link fails, its gate may blame that for one of the losses.
+func (sc *scenario) maxCrashes(id int) int {
+	if sc.jobs[id].stream && !sc.hasOutages(id) {
+		return emptyStreamTries
+	}
+	return sdkTries
+}
+
+// mayBeFatal reports whether a job's call has lost so many servers that nothing tells it from the cause.
+func (c *call) mayBeFatal(j job) bool {
+	return c.lostServers >= sdkTries || j.stream && c.text == "" && c.lostServers >= emptyStreamTries
 }
 
 // lostWithItsVersion reports whether a change of address has cut a stream whose model version had no

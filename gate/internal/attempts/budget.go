@@ -11,6 +11,9 @@ const (
 	// maxCrashes is how many servers may fail with one request, which may be the cause. An SDK also
 	// tries three times.
 	maxCrashes = 3
+	// maxEmptyStreamCrashes is the same for a stream that has begun, and has had no output. No SDK
+	// retries that, so it gets only the one further server that a bystander needs.
+	maxEmptyStreamCrashes = 2
 	// maxInARow is after how many of those, without new output between them, it waits for no
 	// further server.
 	maxInARow = 2
@@ -27,6 +30,8 @@ type Loss struct {
 	Crash bool
 	// Output is set if the client got something new from the attempt.
 	Output bool
+	// EmptyStream is set if the client has the headers of a stream, and no server has sent output.
+	EmptyStream bool
 }
 
 // Budget decides whether a request may run again. Its attempts share it, and it is safe for
@@ -81,6 +86,9 @@ func (b *Budget) State() Allowance {
 		a.inARow++
 		if l.Output {
 			a.inARow = 0
+		}
+		if l.EmptyStream {
+			a.emptyStreamCrashes++
 		}
 	}
 	return a
@@ -139,26 +147,32 @@ func (b *Budget) SpendEscape() bool {
 // waiting.
 type Allowance struct {
 	// Held is how long the request has been without a server since its last loss or response.
-	Held         time.Duration
-	crashes      int
-	inARow       int
-	losses       int
-	stalled      time.Time
-	racedSilence bool
+	Held               time.Duration
+	crashes            int
+	inARow             int
+	emptyStreamCrashes int
+	losses             int
+	stalled            time.Time
+	racedSilence       bool
 }
 
 // MayRun reports whether the request may have another attempt.
 func (a Allowance) MayRun(balanced bool) bool {
-	return a.crashes < maxCrashes && a.losses < maxLosses && (balanced || a.MayWait())
+	mayBeCause := a.crashes >= maxCrashes || a.emptyStreamCrashes >= maxEmptyStreamCrashes
+	return !mayBeCause && a.losses < maxLosses && (balanced || a.MayWait())
 }
 
 // HasLost reports whether the request has lost an attempt.
 func (a Allowance) HasLost() bool { return a.losses > 0 }
 
+// Crashes returns how many servers have failed while they had the request.
+func (a Allowance) Crashes() int { return a.crashes }
+
 // MayWait reports whether it may wait for a server to start or to become the primary.
 func (a Allowance) MayWait() bool { return a.inARow < maxInARow }
 
-// LastTry reports whether one more crash would end the request.
+// LastTry reports whether one more crash would end the request. It ignores the lower limit of an
+// empty stream, which must still be able to leave a queue or a hung server.
 func (a Allowance) LastTry(balanced bool) bool {
 	a.crashes++
 	a.inARow++

@@ -11,6 +11,7 @@ import (
 func TestBudget(t *testing.T) {
 	crash := Loss{Crash: true}
 	output := Loss{Crash: true, Output: true}
+	empty := Loss{Crash: true, EmptyStream: true}
 	link := Loss{}
 	for name, c := range map[string]struct {
 		losses                    []Loss
@@ -19,6 +20,9 @@ func TestBudget(t *testing.T) {
 		"one crash":                    {[]Loss{crash}, true, true, true},
 		"two in a row":                 {[]Loss{crash, crash}, true, false, false},
 		"two with output between":      {[]Loss{crash, output}, true, true, true},
+		"an empty stream's first":      {[]Loss{empty}, true, true, true},
+		"an empty stream's second":     {[]Loss{empty, empty}, false, false, false},
+		"one before its headers":       {[]Loss{crash, empty}, true, false, false},
 		"three":                        {[]Loss{crash, crash, crash}, false, false, false},
 		"three with output":            {[]Loss{output, output, output}, false, false, true},
 		"a crash and network failures": {append(slices.Repeat([]Loss{link}, 6), crash), true, true, true},

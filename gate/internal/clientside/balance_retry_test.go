@@ -6,13 +6,16 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/internal/gatetest"
 	"github.com/hastate/hastate/gate/internal/protocol"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 func TestBalance_AHealthyServersErrorIsTriedOnceElsewhere(t *testing.T) {
@@ -108,6 +111,46 @@ func TestBalance_TwoQuickLossesAtHealthyServersLeaveAThirdTry(t *testing.T) {
 			if res.StatusCode != want || runs.Load() != 3 {
 				t.Errorf("%d losses: status %d after %d runs: %s", losses, res.StatusCode, runs.Load(), text)
 			}
+		})
+	}
+}
+
+func TestBalance_AStreamWithoutOutputCrashesAtMostTwoServers(t *testing.T) {
+	for name, c := range map[string]struct {
+		sendsHeaders bool
+		want         int64
+	}{
+		"no SDK would retry it":  {sendsHeaders: true, want: 2},
+		"an SDK would try again": {want: 3},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var crashed sync.Map
+				var crashes atomic.Int64
+				server := func(id string, w http.ResponseWriter, r *http.Request) {
+					if _, down := crashed.Load(id); down {
+						panic(http.ErrAbortHandler)
+					}
+					if r.URL.Path != gatetest.TextPath {
+						return
+					}
+					if c.sendsHeaders {
+						w.Header().Set("Content-Type", "text/event-stream")
+						_ = http.NewResponseController(w).Flush()
+						wait.Elapse(time.Second)
+					}
+					crashed.Store(id, true)
+					crashes.Add(1)
+					panic(http.ErrAbortHandler)
+				}
+				nodes := gatetest.NewPool(t, gate.BalanceSpread, server)
+
+				body := gatetest.Completion(gatetest.TextPath, "")
+				_, text, _ := gatetest.TryAsk(t, nodes[0], "POST", gatetest.TextPath, body)
+				if crashes.Load() != c.want || !strings.Contains(text, `"error"`) {
+					t.Errorf("%d servers have crashed, want %d: %s", crashes.Load(), c.want, text)
+				}
+			})
 		})
 	}
 }

@@ -208,8 +208,7 @@ func (h *heldRequest) charge() {
 // client alive that has no response yet.
 func (g *Gate) extendHoldIfStarting(call *call) bool {
 	primary := g.cfg.Cluster.Primary(call.Group)
-	// A request that was running at the crash may cause the next one, and double the outage.
-	awaitsRestart := routing.AwaitsRestart(primary, g.cfg.Limits.HoldTimeIsSet, call.out) && !call.allowance().HasLost()
+	awaitsRestart := routing.AwaitsRestart(primary, g.cfg.Limits.HoldTimeIsSet, call.out) && !g.mayHaveCausedOutage(call)
 	starting := primary.Starting || awaitsRestart
 	if starting {
 		starting = call.extendHold()
@@ -221,6 +220,16 @@ func (g *Gate) extendHoldIfStarting(call *call) bool {
 		call.KeepAlive(mayBeginResponse)
 	}
 	return starting
+}
+
+// mayHaveCausedOutage reports whether a request could crash a restarted server too, and double the
+// outage. If several servers have just failed, the cause has been on more than one of them.
+func (g *Gate) mayHaveCausedOutage(call *call) bool {
+	crashes := call.allowance().Crashes()
+	if crashes == 1 && call.balancing != nil {
+		return !g.pools[call.Group].hadSeveralSince(call.Began.Add(-cascadeTime))
+	}
+	return crashes > 0
 }
 
 // extendHold restarts the hold time of a request whose server is expected to come, for up to

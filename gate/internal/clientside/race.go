@@ -18,6 +18,8 @@ import (
 // raceRetry is the time between two tries to start a second attempt.
 const raceRetry = 250 * time.Millisecond
 
+var errSecondAttemptLost = errors.New("the model server of its second attempt has failed")
+
 // secondAttempt races the first attempt of a request whose host is silent or whose engine has
 // stalled. It gets as far as the first output of a response. If the first attempt has delivered
 // none by then, the first is canceled, and the request's usual retry finds the response already
@@ -265,8 +267,9 @@ func (s *secondAttempt) run(gate *Gate) {
 		gate.noteFailure(call, call.target, failure.Reason, failure.Started)
 
 		// A draining server does not know if the first attempt has used up a retry meanwhile.
-		if !strings.Contains(failure.Reason, exchange.ErrDrained.Error()) {
-			gate.recordLoss(call, failure.Cause, noNewOutput)
+		drained := strings.Contains(failure.Reason, exchange.ErrDrained.Error())
+		if !drained && !gate.recordLoss(call, failure.Cause, noNewOutput) {
+			s.cancelFirst()
 		}
 	}
 	call.End()
@@ -283,6 +286,17 @@ func (s *secondAttempt) run(gate *Gate) {
 	}
 	parent.mu.Unlock()
 	close(s.lost)
+}
+
+// cancelFirst ends a request whose second attempt has used up its retries, unless the first has
+// delivered meanwhile. That one may be in a queue, and would crash one more server when it starts.
+func (s *secondAttempt) cancelFirst() {
+	parent := s.call.parent
+	_, unlock := parent.lockWithStream()
+	defer unlock()
+	if parent.stillWaiting(s.first, s.waitingSince) {
+		s.first.Cancel(errSecondAttemptLost)
+	}
 }
 
 // chargeStall records a race for a stall, so that the budget limits further ones. ran is how long

@@ -125,14 +125,26 @@ func (r *resumable) serverErrorEvent() string {
 	call := r.call
 	fault := call.Result.Fault
 	complete := errors.Is(r.finalErr, io.EOF)
-	if complete || fault == nil || fault.Event == "" {
-		return ""
-	}
-	health := r.gate.sideChannel(call.servedBy, r.sent).Health(call.out.Context())
-	if health != http.StatusOK {
+	if complete || fault == nil || fault.Event == "" || !r.serverIsHealthy() {
 		return ""
 	}
 	return fault.Event
+}
+
+// serverIsHealthy reports whether the server of the latest response passes a health check.
+func (r *resumable) serverIsHealthy() bool {
+	return r.gate.sideChannel(r.call.servedBy, r.sent).Health(r.call.out.Context()) == http.StatusOK
+}
+
+// crashedWhileEmpty returns attempts.Loss.EmptyStream for the attempt that has just been lost. A
+// healthy server's error event is no crash.
+func (r *resumable) crashedWhileEmpty() bool {
+	call := r.call
+	if r.splicer.Delivered() || call.attempt.Outputs() > 0 {
+		return false
+	}
+	sentError := call.Result.Fault != nil && call.target == call.servedBy
+	return !sentError || !r.serverIsHealthy()
 }
 
 // reconnect makes the next server's response the stream's source. readErr is the error that ended

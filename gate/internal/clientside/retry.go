@@ -115,7 +115,8 @@ func (g *Gate) recordLoss(call *call, connErr error, newOutput bool) bool {
 	mayBeNetwork := connErr != nil && balanced && call.target.local == nil
 	networkAtFault := mayBeNetwork && closedOrTimedOut(connErr)
 	crash := !networkAtFault
-	budget.Lose(attempts.Loss{Crash: crash, Output: newOutput})
+	emptyStream := call.stream != nil && call.stream.crashedWhileEmpty()
+	budget.Lose(attempts.Loss{Crash: crash, Output: newOutput, EmptyStream: emptyStream})
 	call.visit.Lost()
 
 	// The next server must not be killed for the same long request.

@@ -15,6 +15,7 @@ import (
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/internal/gatetest"
 	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 func TestHold_WhileAServerStarts(t *testing.T) {
@@ -164,6 +165,57 @@ func TestHold_WhileTheOnlyServerRestarts(t *testing.T) {
 				defer res.Body.Close()
 				if res.StatusCode != c.want {
 					t.Errorf("got %s, want %d", res.Status, c.want)
+				}
+			})
+		})
+	}
+}
+
+func TestHold_ARequestAtTheLastServerOfSeveralAwaitsItsRestart(t *testing.T) {
+	for name, c := range map[string]struct {
+		aloneFor time.Duration
+		want     int
+	}{
+		"the other has just failed":    {aloneFor: time.Second, want: http.StatusOK},
+		"the other has long been down": {aloneFor: time.Minute, want: http.StatusServiceUnavailable},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := gatetest.NewWorld(t)
+				pooled := func(cfg *gate.Config) {
+					cfg.Limits = gate.Limits{}
+					cfg.Balance = gate.BalanceSpread
+					cfg.Members = func(string) []string { return []string{"n1", "n2"} }
+				}
+				var otherDown, lastDown, crashed atomic.Bool
+				addServer := func(name string, down *atomic.Bool) {
+					w.Add(name, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+						if r.URL.Path == gatetest.ChatPath && !crashed.Swap(true) {
+							down.Store(true)
+							w.SetPrimary(gate.Primary{Exists: true, Restarting: true})
+							panic(http.ErrAbortHandler)
+						}
+					}), pooled, func(cfg *gate.Config) { cfg.Instances[0].Ready = func() bool { return !down.Load() } })
+				}
+				addServer("n1", &otherDown)
+				addServer("n2", &lastDown)
+				entry := w.Add("entry", nil, pooled)
+				wait.Elapse(10 * time.Second) // the gates poll each other
+				otherDown.Store(true)
+				wait.Elapse(c.aloneFor)
+				defer time.AfterFunc(5*time.Minute, func() { lastDown.Store(false) }).Stop()
+
+				client := gatetest.Browser(t)
+				client.Timeout = time.Hour
+				url := "http://" + entry.Address + gatetest.ChatPath
+				req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, url, strings.NewReader("{}"))
+				res, err := client.Do(req)
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer res.Body.Close()
+				if res.StatusCode != c.want || !crashed.Load() {
+					t.Errorf("got %s, want %d (crashed: %v)", res.Status, c.want, crashed.Load())
 				}
 			})
 		})
