@@ -284,12 +284,18 @@ func compareTimeouts(jobs []int, gated, twin *run) (f figure) {
 // compareFailures counts the calls that have failed, apart from those that crash servers.
 // judgeHealth limits how many get their error from a wrong server.
 func compareFailures(gated, twin *run) (f figure) {
+	// A fatal request that waits in a long queue outlasts a restart, and takes its bystanders to a third
+	// server. Gates give it its turn sooner, and can then stop it only together with them.
+	crashes := compareCrashes(gated, twin)
+	stoppedSooner := crashes.gated < crashes.direct
+
 	for id, j := range gated.jobs {
 		if j.fatal {
 			continue
 		}
 		for _, got := range gated.results[id].calls {
-			if got.failed() && !got.spoiled && !twin.waitsThroughOutage(id, got) {
+			stoppedWithIt := stoppedSooner && got.lostServers >= len(gated.hosts)
+			if got.failed() && !got.spoiled && !stoppedWithIt && !twin.waitsThroughOutage(id, got) {
 				f.gated++
 				f.example = id
 			}

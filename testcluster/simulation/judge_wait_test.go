@@ -49,6 +49,13 @@ func (r *run) servable(c client, model *string) bool {
 		!slices.Contains(slices.Collect(maps.Values(byVersion)), false)
 }
 
+// justLost reports whether a host was lost within a time.
+func (r *run) justLost(within time.Duration) bool {
+	return slices.ContainsFunc(r.faults, func(f fault) bool {
+		return f.kind == hangHost && r.now() >= f.at && r.now() < f.at+within
+	})
+}
+
 // whereabouts is what the servers are doing with a job.
 type whereabouts struct {
 	// working is set if a server runs it or will get to it.
@@ -182,6 +189,9 @@ func (r *run) sampleWaits() {
 		w := &r.results[id]
 		if at.keptUntil.After(w.keptUntil) {
 			w.keptUntil = at.keptUntil
+		}
+		if r.justLost(sampleInterval) {
+			w.neglected = 0 // it may have been on its way to that host
 		}
 		switch {
 		case !w.pending || at.working || !free[r.jobs[id].client]:

@@ -78,6 +78,11 @@ func (d *direct) transport(site int) http.RoundTripper {
 		addresses = append(addresses, d.run.route(e.address, d.run.sites[site], i))
 	}
 	through := d.run.newTransport(func(address string) string { return address })
+	if d.run.preconnects() {
+		for _, address := range addresses {
+			d.run.tasks.Go(func() { d.preconnect(through, address) })
+		}
+	}
 	return roundTripper(func(req *http.Request) (*http.Response, error) {
 		if d.run.engine.hardLimit() {
 			select {
@@ -103,4 +108,18 @@ func (d *direct) transport(site int) http.RoundTripper {
 			}
 		}
 	})
+}
+
+// preconnects reports whether the twin's clients begin with one connection to each server, as gates do.
+// That head start of one request can decide whether a whole backlog times out, so variants differ in it.
+func (r *run) preconnects() bool { return r.variant%2 == 1 && r.clients[0].idleTimeout > 0 }
+
+// preconnect leaves an idle connection to a server, shortly before the clients start.
+func (d *direct) preconnect(through http.RoundTripper, address string) {
+	d.run.sleepUntil(-2 * s)
+	req, err := http.NewRequestWithContext(d.run.ctx, http.MethodHead, "http://"+address, nil)
+	must(err)
+	if res, err := through.RoundTrip(req); err == nil {
+		_ = res.Body.Close()
+	}
 }
