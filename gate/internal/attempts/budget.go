@@ -165,8 +165,8 @@ func (a Allowance) MayRun(balanced bool) bool {
 // HasLost reports whether the request has lost an attempt.
 func (a Allowance) HasLost() bool { return a.losses > 0 }
 
-// Crashes returns how many servers have failed while they had the request.
-func (a Allowance) Crashes() int { return a.crashes }
+// LostOnlyOne reports whether it has lost exactly one.
+func (a Allowance) LostOnlyOne() bool { return a.losses == 1 }
 
 // MayWait reports whether it may wait for a server to start or to become the primary.
 func (a Allowance) MayWait() bool { return a.inARow < maxInARow }

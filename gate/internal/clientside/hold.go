@@ -225,11 +225,11 @@ func (g *Gate) extendHoldIfStarting(call *call) bool {
 // mayHaveCausedOutage reports whether a request could crash a restarted server too, and double the
 // outage. If several servers have just failed, the cause has been on more than one of them.
 func (g *Gate) mayHaveCausedOutage(call *call) bool {
-	crashes := call.allowance().Crashes()
-	if crashes == 1 && call.balancing != nil {
+	allowance := call.allowance()
+	if allowance.LostOnlyOne() && call.balancing != nil {
 		return !g.pools[call.Group].hadSeveralSince(call.Began.Add(-cascadeTime))
 	}
-	return crashes > 0
+	return allowance.HasLost()
 }
 
 // extendHold restarts the hold time of a request whose server is expected to come, for up to
