@@ -4,6 +4,7 @@ package clientside_test
 
 import (
 	"fmt"
+	"io"
 	"net/http"
 	"strings"
 	"sync"
@@ -149,6 +150,50 @@ func TestBalance_AStreamWithoutOutputCrashesAtMostTwoServers(t *testing.T) {
 				_, text, _ := gatetest.TryAsk(t, nodes[0], "POST", gatetest.TextPath, body)
 				if crashes.Load() != c.want || !strings.Contains(text, `"error"`) {
 					t.Errorf("%d servers have crashed, want %d: %s", crashes.Load(), c.want, text)
+				}
+			})
+		})
+	}
+}
+
+func TestBalance_AnErrorEventIsACrashOnlyIfItsServerHasFailed(t *testing.T) {
+	for name, c := range map[string]struct {
+		health   int
+		busy     bool
+		wantRuns int64
+		wantText string
+	}{
+		"failed":          {health: http.StatusServiceUnavailable, wantRuns: 2, wantText: `"should_retry":false`},
+		"healthy":         {health: http.StatusOK, wantRuns: 3, wantText: "[DONE]"},
+		"no health route": {health: http.StatusNotFound, wantRuns: 3, wantText: "[DONE]"},
+		"too busy":        {busy: true, wantRuns: 3, wantText: "[DONE]"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var runs atomic.Int64
+				nodes := gatetest.NewPool(t, gate.BalanceSpill, func(_ string, w http.ResponseWriter, r *http.Request) {
+					body, _ := io.ReadAll(r.Body)
+					isHealthCheck := strings.HasPrefix(r.URL.Path, "/health")
+					switch {
+					case isHealthCheck && c.busy:
+						<-r.Context().Done()
+					case isHealthCheck:
+						w.WriteHeader(c.health)
+					case strings.Contains(string(body), "question"):
+						w.Header().Set("Content-Type", "text/event-stream")
+						_ = http.NewResponseController(w).Flush()
+						if runs.Add(1) <= 2 {
+							fmt.Fprint(w, `data: {"error":{"message":"failed","type":"InternalServerError","code":500}}`+"\n\n")
+						} else {
+							fmt.Fprint(w, gatetest.LastChunks)
+						}
+					}
+				})
+
+				_, text, _ := gatetest.TryAsk(t, nodes[2], "POST", gatetest.ChatPath,
+					`{"stream":true,"messages":[{"role":"user","content":"question"}]}`)
+				if runs.Load() != c.wantRuns || !strings.Contains(text, c.wantText) {
+					t.Errorf("%d runs, want %d: %s", runs.Load(), c.wantRuns, text)
 				}
 			})
 		})

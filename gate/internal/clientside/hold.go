@@ -223,11 +223,11 @@ func (g *Gate) extendHoldIfStarting(call *call) bool {
 }
 
 // mayHaveCausedOutage reports whether a request could crash a restarted server too, and double the
-// outage. If several servers have just failed, the cause has been on more than one of them.
+// outage. One that has lost a single server counts as a bystander if another has lost several meanwhile.
 func (g *Gate) mayHaveCausedOutage(call *call) bool {
 	allowance := call.allowance()
 	if allowance.LostOnlyOne() && call.balancing != nil {
-		return !g.pools[call.Group].hadSeveralSince(call.Began.Add(-cascadeTime))
+		return g.pools[call.Group].repeatedCrash.Load() < call.Began.UnixNano()
 	}
 	return allowance.HasLost()
 }

@@ -21,8 +21,6 @@ const (
 	returnSkew = 500 * time.Millisecond
 	// recoveryTime is how long after the first server the others are expected.
 	recoveryTime = 2 * time.Minute
-	// cascadeTime is how long a request may take to bring down one server after another.
-	cascadeTime = 30 * time.Second
 )
 
 // updateUsualSize records that the pool has had so many servers for the time elapsed. One that stays
@@ -32,18 +30,12 @@ func (p *pool) updateUsualSize(present int, elapsed time.Duration) {
 	if present == 0 {
 		return
 	}
-	if present > 1 {
-		p.hadSeveral.Store(time.Now().UnixNano())
-	}
 	p.smallerFor += elapsed
 	if int64(present) >= p.usualSize.Load() || p.smallerFor > routing.MaxStartWait {
 		p.usualSize.Store(int64(present))
 		p.smallerFor = 0
 	}
 }
-
-// hadSeveralSince reports whether the pool has had more than one server since a time.
-func (p *pool) hadSeveralSince(since time.Time) bool { return p.hadSeveral.Load() > since.UnixNano() }
 
 // isRecovering reports whether more servers are expected after an outage. What the present ones
 // cannot run then waits at the gate.

@@ -49,8 +49,8 @@ type pool struct {
 	usualSize atomic.Int64
 	// reduced is set while fewer than those work.
 	reduced atomic.Bool
-	// hadSeveral is when more than one last worked, in Unix nanoseconds.
-	hadSeveral atomic.Int64
+	// repeatedCrash is when a request last lost a second server in a row, in Unix nanoseconds.
+	repeatedCrash atomic.Int64
 	// outageEnded is when a held request last got a server after an outage, in Unix nanoseconds.
 	outageEnded atomic.Int64
 	// sessionTurn counts the sessions, which go to the servers in turn.

@@ -125,26 +125,30 @@ func (r *resumable) serverErrorEvent() string {
 	call := r.call
 	fault := call.Result.Fault
 	complete := errors.Is(r.finalErr, io.EOF)
-	if complete || fault == nil || fault.Event == "" || !r.serverIsHealthy() {
+	if complete || fault == nil || fault.Event == "" || r.serverHealth() != http.StatusOK {
 		return ""
 	}
 	return fault.Event
 }
 
-// serverIsHealthy reports whether the server of the latest response passes a health check.
-func (r *resumable) serverIsHealthy() bool {
-	return r.gate.sideChannel(r.call.servedBy, r.sent).Health(r.call.out.Context()) == http.StatusOK
+// serverHealth returns the status of a health check of the server that sent the latest response.
+func (r *resumable) serverHealth() int {
+	return r.gate.sideChannel(r.call.servedBy, r.sent).Health(r.call.out.Context())
 }
 
-// crashedWhileEmpty returns attempts.Loss.EmptyStream for the attempt that has just been lost. A
-// healthy server's error event is no crash.
+// crashedWhileEmpty returns attempts.Loss.EmptyStream for the attempt that has just been lost. An
+// error event is no crash if its server is healthy, or only too busy for the check.
 func (r *resumable) crashedWhileEmpty() bool {
 	call := r.call
 	if r.splicer.Delivered() || call.attempt.Outputs() > 0 {
 		return false
 	}
 	sentError := call.Result.Fault != nil && call.target == call.servedBy
-	return !sentError || !r.serverIsHealthy()
+	if !sentError {
+		return true
+	}
+	health := r.serverHealth()
+	return health >= http.StatusInternalServerError && health != http.StatusGatewayTimeout
 }
 
 // reconnect makes the next server's response the stream's source. readErr is the error that ended
@@ -214,10 +218,10 @@ func (r *resumable) countLoss(readErr error) error {
 	if mayRetry {
 		return nil
 	}
+	call.Result.GaveUp = true
 	if call.Result.Fault != nil {
 		return errors.New("the request has failed too often")
 	}
-	call.Result.GaveUp = true
 	return errors.New(reasonTooManyLosses + readErr.Error())
 }
 

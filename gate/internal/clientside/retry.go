@@ -115,7 +115,7 @@ func (g *Gate) recordLoss(call *call, connErr error, newOutput bool) bool {
 	mayBeNetwork := connErr != nil && balanced && call.target.local == nil
 	networkAtFault := mayBeNetwork && closedOrTimedOut(connErr)
 	crash := !networkAtFault
-	emptyStream := call.stream != nil && call.stream.crashedWhileEmpty()
+	emptyStream := balanced && call.stream != nil && call.stream.crashedWhileEmpty()
 	budget.Lose(attempts.Loss{Crash: crash, Output: newOutput, EmptyStream: emptyStream})
 	call.visit.Lost()
 
@@ -133,6 +133,9 @@ func (g *Gate) recordLoss(call *call, connErr error, newOutput bool) bool {
 	// is known to be down, the loss does not count as a crash after all.
 	if mayBeNetwork && crash && call.retriesExhausted() && !g.serverDown(call) {
 		budget.Excuse()
+	}
+	if balanced && !budget.State().MayWait() {
+		g.pools[call.Group].repeatedCrash.Store(time.Now().UnixNano())
 	}
 
 	// After new output, the next attempt continues the stream and repeats nothing.

@@ -171,40 +171,46 @@ func TestHold_WhileTheOnlyServerRestarts(t *testing.T) {
 	}
 }
 
-func TestHold_ARequestAtTheLastServerOfSeveralAwaitsItsRestart(t *testing.T) {
+func TestHold_ABystanderAtTheLastServerAwaitsItsRestart(t *testing.T) {
 	for name, c := range map[string]struct {
-		aloneFor time.Duration
-		want     int
+		withCause bool
+		want      int
 	}{
-		"the other has just failed":    {aloneFor: time.Second, want: http.StatusOK},
-		"the other has long been down": {aloneFor: time.Minute, want: http.StatusServiceUnavailable},
+		"another request has crashed both servers": {withCause: true, want: http.StatusOK},
+		"it may be the cause itself":               {want: http.StatusServiceUnavailable},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := gatetest.NewWorld(t)
 				pooled := func(cfg *gate.Config) {
 					cfg.Limits = gate.Limits{}
-					cfg.Balance = gate.BalanceSpread
+					cfg.Balance = gate.BalanceSpill
 					cfg.Members = func(string) []string { return []string{"n1", "n2"} }
 				}
-				var otherDown, lastDown, crashed atomic.Bool
-				addServer := func(name string, down *atomic.Bool) {
+				// A server crashes at its time, and is down for five minutes.
+				began := time.Now()
+				addServer := func(name string, crashesAfter time.Duration) {
+					crash := began.Add(crashesAfter)
+					isDown := func() bool { return !time.Now().Before(crash) && time.Since(crash) < 5*time.Minute }
 					w.Add(name, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-						if r.URL.Path == gatetest.ChatPath && !crashed.Swap(true) {
-							down.Store(true)
-							w.SetPrimary(gate.Primary{Exists: true, Restarting: true})
+						if r.URL.Path == gatetest.ChatPath {
+							wait.Elapse(time.Until(crash))
+						}
+						if isDown() {
 							panic(http.ErrAbortHandler)
 						}
-					}), pooled, func(cfg *gate.Config) { cfg.Instances[0].Ready = func() bool { return !down.Load() } })
+					}), pooled, func(cfg *gate.Config) { cfg.Instances[0].Ready = func() bool { return !isDown() } })
 				}
-				addServer("n1", &otherDown)
-				addServer("n2", &lastDown)
+				addServer("n1", 20*time.Second)
+				addServer("n2", 30*time.Second)
 				entry := w.Add("entry", nil, pooled)
-				wait.Elapse(10 * time.Second) // the gates poll each other
-				otherDown.Store(true)
-				wait.Elapse(c.aloneFor)
-				defer time.AfterFunc(5*time.Minute, func() { lastDown.Store(false) }).Stop()
+				w.SetPrimary(gate.Primary{Exists: true, Restarting: true})
 
+				wait.Elapse(15 * time.Second)
+				if c.withCause {
+					gatetest.Visit(t, entry).Send(gatetest.RawRequest("POST", gatetest.ChatPath, "{}"))
+				}
+				wait.Elapse(10 * time.Second)
 				client := gatetest.Browser(t)
 				client.Timeout = time.Hour
 				url := "http://" + entry.Address + gatetest.ChatPath
@@ -214,8 +220,8 @@ func TestHold_ARequestAtTheLastServerOfSeveralAwaitsItsRestart(t *testing.T) {
 					t.Fatal(err)
 				}
 				defer res.Body.Close()
-				if res.StatusCode != c.want || !crashed.Load() {
-					t.Errorf("got %s, want %d (crashed: %v)", res.Status, c.want, crashed.Load())
+				if res.StatusCode != c.want {
+					t.Errorf("got %s, want %d", res.Status, c.want)
 				}
 			})
 		})
