@@ -111,6 +111,33 @@ func TestSuspect_WaitsForASecondServer(t *testing.T) {
 	}
 }
 
+func TestSuspect_StaysUntilItsNextServerCouldKnowOfABlock(t *testing.T) {
+	for name, c := range map[string]struct {
+		wasSuspect, blocked bool
+		waited              time.Duration
+		raced               bool
+	}{
+		"a health check may still time out": {wasSuspect: true, waited: 4 * time.Second},
+		"none has timed out":                {wasSuspect: true, waited: 8 * time.Second, raced: true},
+		"another request has blocked it":    {wasSuspect: true, blocked: true, waited: 4 * time.Second, raced: true},
+		"it has never been a suspect":       {waited: 4 * time.Second, raced: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			request, p := newWaitingCall(t, nil)
+			request.Idempotent = true
+			request.wasSuspect.Store(c.wasSuspect)
+			wait.Elapse(c.waited)
+
+			running := []*exchange.Attempt{request.attempt}
+			others := []balance.Server{{Node: "n2"}}
+			request.gate.raceStalled(p, "n1", running, time.Now(), balance.Report{Blocked: c.blocked}, others)
+			if raced := !request.nextRace.IsZero(); raced != c.raced {
+				t.Errorf("%s: it is raced: %v", name, raced)
+			}
+		})
+	}
+}
+
 func TestDrain_APossibleCauseStaysOnABlockedServer(t *testing.T) {
 	works := balance.Server{Node: "n2"}
 	blocked := balance.Server{Node: "n3", Report: balance.Report{Blocked: true}}

@@ -22,6 +22,8 @@ const (
 	secondServerTime = 2 * time.Minute
 	// maxQueuedPause is how long a displaced stream waits in one server's queue before it is raced.
 	maxQueuedPause = balance.StallTime
+	// blockNotice is how long a front end may be blocked until a health check has timed out.
+	blockNotice = balance.StallTime + 2*time.Second
 )
 
 // raceStalled starts second attempts for the requests that a stalled server holds up. others are the
@@ -61,6 +63,11 @@ func (g *Gate) raceStalled(
 			call.suspicionEnds.Store(suspicionEnd(attempt, report, now))
 			call.suspected.Store(stays)
 			if stays {
+				return false
+			}
+			// The stall may seem older than the request, until the server knows that it is blocked.
+			mayHaveBlockedIt := call.wasSuspect.Load() && attempt.Outputs() == 0 && !attempt.Waited(now, blockNotice)
+			if mayHaveBlockedIt && nextIsNeeded && !report.Blocked {
 				return false
 			}
 			if report.Unsure && call.Info.SilentWhileItWorks() {
