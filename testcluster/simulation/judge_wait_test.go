@@ -56,6 +56,14 @@ func (r *run) justLost(within time.Duration) bool {
 	})
 }
 
+// justReturned reports whether a lost host has come back within a time.
+func (r *run) justReturned(within time.Duration) bool {
+	return slices.ContainsFunc(r.faults, func(f fault) bool {
+		back := f.at + f.length
+		return f.kind == hangHost && r.now() >= back && r.now() < back+within
+	})
+}
+
 // whereabouts is what the servers are doing with a job.
 type whereabouts struct {
 	// working is set if a server runs it or will get to it.
