@@ -165,7 +165,10 @@ func (a Allowance) MayRun(balanced bool) bool {
 // HasLost reports whether the request has lost an attempt.
 func (a Allowance) HasLost() bool { return a.losses > 0 }
 
-// LostOnlyOne reports whether it has lost exactly one.
+// HasCrashed reports whether a server has failed while it had the request.
+func (a Allowance) HasCrashed() bool { return a.crashes > 0 }
+
+// LostOnlyOne reports whether it has lost exactly one attempt.
 func (a Allowance) LostOnlyOne() bool { return a.losses == 1 }
 
 // MayWait reports whether it may wait for a server to start or to become the primary.

@@ -226,10 +226,13 @@ func (g *Gate) extendHoldIfStarting(call *call) bool {
 // outage. One that has lost a single server counts as a bystander if another has lost several meanwhile.
 func (g *Gate) mayHaveCausedOutage(call *call) bool {
 	allowance := call.allowance()
+	if !allowance.HasCrashed() {
+		return false
+	}
 	if allowance.LostOnlyOne() && call.balancing != nil {
 		return g.pools[call.Group].repeatedCrash.Load() < call.Began.UnixNano()
 	}
-	return allowance.HasLost()
+	return true
 }
 
 // extendHold restarts the hold time of a request whose server is expected to come, for up to
