@@ -151,6 +151,7 @@ func TestRareSeeds(t *testing.T) {
 		"a burst comes before all servers are found full":      771643,
 		"a long prompt follows others that have no output yet": 810629,
 		"only one full server frees seats":                     371581,
+		"a link fails while all servers crash":                 900082,
 		"a fatal stream is raced from a queue":                 2462,
 		"bystanders are on the last server to crash":           690218,
 	} {
