@@ -157,6 +157,7 @@ func TestBalance_AStreamWithoutOutputCrashesAtMostTwoServers(t *testing.T) {
 }
 
 func TestBalance_AnErrorEventIsACrashOnlyIfItsServerHasFailed(t *testing.T) {
+	const errorEvent = `data: {"error":{"message":"failed","type":"InternalServerError","code":500}}` + "\n\n"
 	for name, c := range map[string]struct {
 		health   int
 		busy     bool
@@ -183,7 +184,7 @@ func TestBalance_AnErrorEventIsACrashOnlyIfItsServerHasFailed(t *testing.T) {
 						w.Header().Set("Content-Type", "text/event-stream")
 						_ = http.NewResponseController(w).Flush()
 						if runs.Add(1) <= 2 {
-							fmt.Fprint(w, `data: {"error":{"message":"failed","type":"InternalServerError","code":500}}`+"\n\n")
+							fmt.Fprint(w, errorEvent)
 						} else {
 							fmt.Fprint(w, gatetest.LastChunks)
 						}

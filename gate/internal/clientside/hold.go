@@ -208,8 +208,8 @@ func (h *heldRequest) charge() {
 // client alive that has no response yet.
 func (g *Gate) extendHoldIfStarting(call *call) bool {
 	primary := g.cfg.Cluster.Primary(call.Group)
-	awaitsRestart := routing.AwaitsRestart(primary, g.cfg.Limits.HoldTimeIsSet, call.out) && !g.mayHaveCausedOutage(call)
-	starting := primary.Starting || awaitsRestart
+	awaitsRestart := routing.AwaitsRestart(primary, g.cfg.Limits.HoldTimeIsSet, call.out)
+	starting := primary.Starting || (awaitsRestart && !g.mayHaveCausedOutage(call))
 	if starting {
 		starting = call.extendHold()
 	}
