@@ -73,9 +73,12 @@ var brokenGates = []Mutant{
 		},
 	},
 	{
-		Name:    "crashes-a-fourth-server",
-		Check:   "crashed too many servers",
-		Changes: replace("gate/internal/attempts/budget.go", "maxCrashes = 3", "maxCrashes = 4"),
+		Name:  "crashes-one-more-server",
+		Check: "crashed too many servers",
+		Changes: []Change{
+			{File: "gate/internal/attempts/budget.go", Old: "maxCrashes = 3", New: "maxCrashes = 4"},
+			{File: "gate/internal/attempts/budget.go", Old: "StreamCrashes = 2", New: "StreamCrashes = 3"},
+		},
 	},
 	{
 		Name:  "ignores-cancellation",
