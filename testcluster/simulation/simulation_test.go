@@ -154,6 +154,7 @@ func TestRareSeeds(t *testing.T) {
 		"a link fails while all servers crash":                 900082,
 		"a fatal stream is raced from a queue":                 2462,
 		"bystanders are on the last server to crash":           690218,
+		"all servers refuse a gate that has slept":             920857,
 	} {
 		t.Run(name, func(t *testing.T) { simulate(t, seed) })
 	}

@@ -116,6 +116,33 @@ func TestBalance_TwoQuickLossesAtHealthyServersLeaveAThirdTry(t *testing.T) {
 	}
 }
 
+// Under the lease, the retry could not be raced if its server hung after the other had returned.
+func TestBalance_ARetryAtTheOnlyWorkingServerNeedsNoLease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var runs atomic.Int64
+		dropsOne := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == gatetest.ChatPath && runs.Add(1) == 1 {
+				panic(http.ErrAbortHandler)
+			}
+		})
+		pooled := func(c *gate.Config) {
+			c.Balance = gate.BalanceSpread
+			c.Members = func(string) []string { return []string{"n1", "n2"} }
+		}
+		w := gatetest.NewWorld(t)
+		entry := w.Add("n1", dropsOne, pooled, gatetest.RetryAtOnce)
+		w.Add("n2", dropsOne, pooled, func(c *gate.Config) { c.Instances[0].Ready = func() bool { return false } })
+		w.Serve(entry, 7)
+		gatetest.Until(t, gatetest.Equals("servers", func() int64 { return int64(len(entry.Pool())) }, 1))
+
+		res, text := gatetest.Ask(t, entry, "POST", gatetest.ChatPath, `{"messages":[]}`)
+		epoch := res.Header.Get(protocol.HeaderEpoch)
+		if res.StatusCode != http.StatusOK || runs.Load() != 2 || epoch != "" {
+			t.Errorf("status %d under epoch %q after %d runs: %s", res.StatusCode, epoch, runs.Load(), text)
+		}
+	})
+}
+
 func TestBalance_AStreamWithoutOutputCrashesAtMostTwoServers(t *testing.T) {
 	for name, c := range map[string]struct {
 		sendsHeaders bool

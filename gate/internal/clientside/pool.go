@@ -233,9 +233,9 @@ func (p *pool) checkLeased(call *call, primary target) *protocol.Failure {
 	if p.silent(node) && slices.ContainsFunc(p.servers(), p.isWorking) {
 		return unavailable(exchange.ErrUnresponsive.Error())
 	}
-	accepting := len(p.servers())
-	couldBeRaced := accepting > 1 || (accepting == 1 && p.cfg.Cluster.Primary(p.group).HasSpare)
-	if call.alternatives.avoids(p.target(node)) && couldBeRaced {
+	// A member that is out of service now may be back when this one hangs.
+	hasOthers := len(p.members()) > 1 || p.cfg.Cluster.Primary(p.group).HasSpare
+	if call.alternatives.avoids(p.target(node)) && p.report(node).Accepting && hasOthers {
 		return unavailable("all model servers have just failed the request")
 	}
 	return nil

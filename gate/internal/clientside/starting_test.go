@@ -156,16 +156,7 @@ func TestHold_WhileTheOnlyServerRestarts(t *testing.T) {
 				url := "http://" + entry.Address + "/v1/completions"
 				req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, url, body)
 				req.Header.Set("X-Stainless-Retry-Count", c.retryCount)
-				client := gatetest.Browser(t)
-				client.Timeout = time.Hour
-				res, err := client.Do(req)
-				if err != nil {
-					t.Fatal(err)
-				}
-				defer res.Body.Close()
-				if res.StatusCode != c.want {
-					t.Errorf("got %s, want %d", res.Status, c.want)
-				}
+				expectStatusAfterHold(t, req, c.want)
 			})
 		})
 	}
@@ -211,19 +202,25 @@ func TestHold_ABystanderAtTheLastServerAwaitsItsRestart(t *testing.T) {
 					gatetest.Visit(t, entry).Send(gatetest.RawRequest("POST", gatetest.ChatPath, "{}"))
 				}
 				wait.Elapse(10 * time.Second)
-				client := gatetest.Browser(t)
-				client.Timeout = time.Hour
 				url := "http://" + entry.Address + gatetest.ChatPath
 				req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, url, strings.NewReader("{}"))
-				res, err := client.Do(req)
-				if err != nil {
-					t.Fatal(err)
-				}
-				defer res.Body.Close()
-				if res.StatusCode != c.want {
-					t.Errorf("got %s, want %d", res.Status, c.want)
-				}
+				expectStatusAfterHold(t, req, c.want)
 			})
 		})
+	}
+}
+
+// expectStatusAfterHold sends a request from a client that outwaits any hold, and checks its status.
+func expectStatusAfterHold(t *testing.T, req *http.Request, want int) {
+	t.Helper()
+	client := gatetest.Browser(t)
+	client.Timeout = time.Hour
+	res, err := client.Do(req)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer res.Body.Close()
+	if res.StatusCode != want {
+		t.Errorf("got %s, want %d", res.Status, want)
 	}
 }
