@@ -96,7 +96,8 @@ func judgeFigures(gated, twin *run, repeat func(variant uint64) (gated, twin *ru
 }
 
 // decide reports whether the variants so far show that a figure exceeds its limit, and whether they
-// are enough to tell. The fewer they are, the clearer the excess must be.
+// are enough to tell. Only all of them can show an excess: a time often has just two values, one step
+// apart, so a few runs can agree by chance and have no standard error.
 func decide(figures []figure) (worse, decided bool) {
 	mean, standardError := summarize(figures)
 	excess := mean.excess()
@@ -104,9 +105,9 @@ func decide(figures []figure) (worse, decided bool) {
 		return false, excess <= 0
 	}
 	progress := float64(len(figures)) / maxVariants
-	worse = excess > standardErrors*standardError/progress
 	byChance := excess <= standardErrors*standardError*progress
-	return worse, worse || byChance
+	complete := len(figures) == maxVariants
+	return complete && !byChance, complete || byChance
 }
 
 // summarize returns the mean of figures, and the standard error of its distance from the limit.
