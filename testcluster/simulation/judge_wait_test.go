@@ -173,7 +173,10 @@ func (r *run) sampleWaits() {
 	verifying := r.countServers(func(e *engine) bool { return time.Since(e.asked) < s }) > 0
 	serving := r.countServers((*engine).serves)
 	regular := r.engines[:len(r.engines)-r.spares.count]
-	missing := r.countServers(func(e *engine) bool { return !e.works() && slices.Contains(regular, e) })
+	missing := r.countServers(func(e *engine) bool {
+		isExpected := slices.Contains(regular, e) || !e.stall.began.IsZero()
+		return isExpected && !e.works()
+	})
 	oneServes := serving == 1
 	free := make([]bool, len(r.clients))
 	for i, c := range r.clients {

@@ -67,7 +67,8 @@ type run struct {
 	blackout, cutOff bool
 	// blackoutAt is when the first blackout was seen.
 	blackoutAt time.Duration
-	// reducedAt is the last time that a regular server did not work, even if a spare stood in.
+	// reducedAt is the last time that a spare was stalled, or that a regular server did not work, even
+	// if a spare stood in.
 	reducedAt time.Time
 	// seatsShown is when the queue of a full server had first lasted for lastingQueue, or 0.
 	seatsShown time.Duration

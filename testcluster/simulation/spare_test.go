@@ -517,7 +517,7 @@ func judgeSpares(c *cluster, twin *run) []violation {
 	}
 	for id, result := range c.results {
 		first := result.calls[0]
-		if first.failed() && !first.spoiled && !c.hasOutages(id) {
+		if first.failed() && !first.spoiled && !c.hasOutages(id) && !first.mayBeFatal(c.jobs[id]) {
 			return append(all, violation{"failed although a spare could come", first.err.Error(), id})
 		}
 	}
