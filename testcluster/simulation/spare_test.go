@@ -569,6 +569,7 @@ func TestRareSeeds_Spares(t *testing.T) {
 		"a second attempt is on a leaving spare":         500351,
 		"a first burst meets a large server":             700079,
 		"a first burst meets gauges that lag":            740154,
+		"a long prompt has been read by a leaving spare": 950223,
 	} {
 		t.Run(name, func(t *testing.T) { simulateSpares(t, seed) })
 	}

@@ -97,6 +97,21 @@ func suspicionEnd(attempt *exchange.Attempt, report balance.Report, now time.Tim
 	return max(attempt.Began().Add(balance.OrdinaryStall).UnixNano(), now.Add(balance.StallTime).UnixNano())
 }
 
+// mayStallNextServer reports whether a request may have blocked its server or stalled any, or its
+// server may be far into its long prompt. report is that server's.
+func mayStallNextServer(attempt *exchange.Attempt, report balance.Report) bool {
+	call := callOf(attempt.Request)
+	if call == nil {
+		return false // the request is another gate's
+	}
+	hasLongPrompt := attempt.Request.Length >= balance.MinLongPrompt
+	if call.hasDelivered() {
+		return hasLongPrompt && call.wasSuspect.Load() // the next server would read that prompt again
+	}
+	isBeingRead := hasLongPrompt && attempt.Waited(time.Now(), balance.StallTime)
+	return report.Blocked || isBeingRead || call.wasSuspect.Load()
+}
+
 // hasOutput reports whether the request's latest attempt has had output.
 func (c *call) hasOutput() bool {
 	c.mu.Lock()

@@ -248,17 +248,13 @@ func (g *Gate) checkMember(pool *pool, server attempts.Server, running []*exchan
 	}
 }
 
-// leaveDraining moves the requests off a draining server that can continue on one of others. A request
-// without output is kept from the last server if it may have blocked this one or stalled another, or
-// if this one may be far into its long prompt.
+// leaveDraining moves the requests off a draining server that can continue on one of others. One that
+// may stall the last server stays until the drain ends.
 func (p *pool) leaveDraining(running []*exchange.Attempt, report balance.Report, others []balance.Server) {
 	event := exchange.Event{Event: attempts.Withdrawing, CanContinue: p.canContinue(report, others)}
 	oneIsLeft := countResponding(others) <= 1
 	for _, attempt := range running {
-		call := callOf(attempt.Request)
-		isLongPrompt := attempt.Request.Length >= balance.MinLongPrompt && attempt.Waited(time.Now(), balance.StallTime)
-		mayBeCause := call != nil && (report.Blocked || isLongPrompt || call.wasSuspect.Load())
-		if oneIsLeft && mayBeCause && !call.hasDelivered() {
+		if oneIsLeft && mayStallNextServer(attempt, report) {
 			continue
 		}
 		attempt.Request.Owner.Handle(attempt, event)
