@@ -80,7 +80,8 @@ type call struct {
 	foundStalled atomic.Bool
 	// foundReduced is set if the pool then had fewer servers than usual.
 	foundReduced atomic.Bool
-	// awaitsProbe is set while its stream waits to learn what the next server can continue.
+	// awaitsProbe is set while its stream, or the second attempt of that, waits to learn what the next
+	// server can continue.
 	awaitsProbe atomic.Bool
 
 	// parent is nil unless this call belongs to a second attempt. It is then the client's call.

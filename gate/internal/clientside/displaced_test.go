@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/hastate/hastate/gate/internal/attempts"
 	"github.com/hastate/hastate/gate/internal/balance"
 	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/gate/internal/exchange"
@@ -76,6 +77,29 @@ func TestEscape_OnlyAPossibleCauseIsLimited(t *testing.T) {
 			}
 			if left := request.escape(request.attempt, exchange.ErrStalled, terms); left != c.leaves {
 				t.Errorf("%s: it leaves a second server: %v", name, left)
+			}
+		})
+	}
+}
+
+func TestEscape_ASecondAttemptLeavesWhileItAwaitsAProbe(t *testing.T) {
+	for _, awaitsProbe := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			request, p := newWaitingCall(t, nil)
+			addStream(request)
+			request.awaitsProbe.Store(awaitsProbe)
+			request.budget.SpendEscape()
+			second := &exchange.Attempt{Request: request.Copy()}
+			second.Start(t.Context(), attempts.Balanced)
+			defer second.End()
+			second.BeginWait(time.Now())
+
+			terms := raceTerms{
+				mayWait:     true,
+				canContinue: p.canContinue(balance.Report{}, []balance.Server{{Node: "n2"}}),
+			}
+			if left := request.escape(second, exchange.ErrStalled, terms); left != awaitsProbe {
+				t.Errorf("it leaves: %v, and awaits a probe: %v", left, awaitsProbe)
 			}
 		})
 	}

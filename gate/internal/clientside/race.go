@@ -130,15 +130,16 @@ func (c *call) escape(attempt *exchange.Attempt, cause error, terms raceTerms) b
 	leaves := !terms.unsure || (terms.blocked && firstIsSilent)
 
 	betweenServers := attempt == c.attempt && !stream.active
-	secondAfterOutput := attempt != c.attempt && c.attempt.Outputs() > 0 && leaves
-	if !betweenServers && !secondAfterOutput {
+	promptIsUnsent := c.awaitsProbe.Load()
+	secondLeaves := attempt != c.attempt && (promptIsUnsent || (c.attempt.Outputs() > 0 && leaves))
+	if !betweenServers && !secondLeaves {
 		return false
 	}
 	if !terms.mayWait || !terms.canContinue(c.Exchange, stream.model) {
 		return false
 	}
 	// The budget is for a stream whose own prompt may be what stalls each server.
-	isBystander := betweenServers && (c.foundStalled.Load() || c.awaitsProbe.Load())
+	isBystander := promptIsUnsent || (betweenServers && c.foundStalled.Load())
 	if !isBystander && !c.budget.SpendEscape() {
 		return false
 	}

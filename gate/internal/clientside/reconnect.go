@@ -278,9 +278,9 @@ func (r *resumable) prepare(dest target, req *http.Request) *protocol.Failure {
 		if !responded || r.nextProbe.key != gate.probeKey(call, dest, fields) {
 			r.nextProbe = gate.probePrefill(call, dest, req, fields)
 		}
-		call.awaitsProbe.Store(true)
+		call.original().awaitsProbe.Store(true)
 		support, err := r.nextProbe.wait(ctx)
-		call.awaitsProbe.Store(false)
+		call.original().awaitsProbe.Store(false)
 		if err != nil {
 			return unavailable("cannot verify that the next model server continues responses: " + err.Error())
 		}
