@@ -55,6 +55,12 @@ var feelings = []struct {
 	{"a longer wait", false, func(r *result) time.Duration { return r.last().ended - r.calls[0].began }},
 }
 
+// hasWholeWait reports whether a job got its answer, or has waited for an unstreamed one until its
+// timeout. Without those, the run with more timeouts would drop its longest waits, and seem faster.
+func (r *result) hasWholeWait(j job) bool {
+	return r.answered() || !j.stream && errors.Is(r.last().err, errTimedOut)
+}
+
 // timeToFirstToken counts only the response that the client could use.
 func (r *result) timeToFirstToken() time.Duration { return r.last().firstToken - r.calls[0].began }
 
@@ -197,16 +203,17 @@ func (sc *scenario) keyLookup() (longest time.Duration) {
 	return longest
 }
 
-// compareTimes adds the mean of each feeling over those jobs that got an answer in both runs.
+// compareTimes adds the mean of each feeling over those jobs that have a whole wait in both runs.
 func compareTimes(figures map[subject]figure, whose string, jobs []int, gated, twin *run) {
 	healthy := gated.healthy()
 	for _, feeling := range feelings {
 		var each []figure
 		for _, id := range jobs {
 			got, direct := &gated.results[id], &twin.results[id]
-			streamsText := gated.jobs[id].stream && gated.jobs[id].tokens > 0
-			bothAnswered := got.answered() && len(got.calls) == 1 && direct.answered() // other rules judge failures
-			if !bothAnswered || feeling.streamsOnly && !streamsText {
+			j := gated.jobs[id]
+			streamsText := j.stream && j.tokens > 0
+			bothWaited := got.hasWholeWait(j) && len(got.calls) == 1 && direct.hasWholeWait(j) // other rules judge failures
+			if !bothWaited || feeling.streamsOnly && !streamsText {
 				continue
 			}
 			allowance := 2*gated.roundTrip(id) + min(got.unavoidable, feeling.of(got))
