@@ -17,6 +17,10 @@ import (
 	"github.com/hastate/hastate/internal/testutil/memnet"
 )
 
+// untilItFails are the flags that repeat a failure. No seed fixes which case of a select or which key
+// of a map comes first, so some failures need several runs.
+const untilItFails = "-count 50 -failfast"
+
 var (
 	firstSeed  = flag.Uint64("seed", 1, "the first seed")
 	seedCount  = flag.Uint64("seeds", exhaustive.Sample(5, exhaustive.Pick[uint64](40, 400)), "the number of seeds")
@@ -166,5 +170,6 @@ func simulate(t *testing.T, seed uint64) {
 	sc := draw(seed)
 	gated := throughGates(t, sc, 0).run
 	twin := directly(t, sc, 0)
-	report(t, judgeRequests(gated, twin), gated, twin, fmt.Sprintf("make simulate SEED=%d SEEDS=1", seed))
+	command := fmt.Sprintf("make simulate SEED=%d SEEDS=1 ARGS='%s'", seed, untilItFails)
+	report(t, judgeRequests(gated, twin), gated, twin, command)
 }

@@ -542,34 +542,35 @@ func TestSimulation_Spares(t *testing.T) {
 // These situations are too rare for the sample to draw them.
 func TestRareSeeds_Spares(t *testing.T) {
 	for name, seed := range map[string]uint64{
-		"a server computes for a client that has left":   760002,
-		"a pass is renewed during a burst":               760197,
-		"a stream reaches a spare before the first poll": 780103,
-		"a spare drains during a long prompt":            800018,
-		"the chats of two keys pass a batch":             720189,
-		"no canary reaches a hung engine":                780466,
-		"the only server blocks after its restart":       121189,
-		"starts fail while another group needs the GPU":  121372,
-		"two of three servers become slow":               121472,
-		"a blocked spare gives up its GPU":               280348,
-		"an urgent request follows a slow start":         320389,
-		"a request is large only at first":               320067,
-		"a stream resumes in the queue of a full server": 340047,
-		"a spare's first request blocks it":              380428,
-		"a hung server's last request leaves":            420024,
-		"requests wait for an adapter during a reload":   420122,
-		"a server blocks again after a long stall":       420175,
-		"a new spare is blocked when a race begins":      460190,
-		"a request waits at a server that returns 500":   460196,
-		"a long prompt returns to its lost host":         500052,
-		"a race lasts for more than ten minutes":         720030,
-		"a blocked spare begins to drain":                620345,
-		"a chat pauses beside another gate's requests":   640438,
-		"a server freezes just after its output":         680381,
-		"a second attempt is on a leaving spare":         500351,
-		"a first burst meets a large server":             700079,
-		"a first burst meets gauges that lag":            740154,
-		"a long prompt has been read by a leaving spare": 950223,
+		"a server computes for a client that has left":    760002,
+		"a pass is renewed during a burst":                760197,
+		"a stream reaches a spare before the first poll":  780103,
+		"a spare drains during a long prompt":             800018,
+		"the chats of two keys pass a batch":              720189,
+		"no canary reaches a hung engine":                 780466,
+		"the only server blocks after its restart":        121189,
+		"starts fail while another group needs the GPU":   121372,
+		"two of three servers become slow":                121472,
+		"a blocked spare gives up its GPU":                280348,
+		"an urgent request follows a slow start":          320389,
+		"a request is large only at first":                320067,
+		"a stream resumes in the queue of a full server":  340047,
+		"a spare's first request blocks it":               380428,
+		"a hung server's last request leaves":             420024,
+		"requests wait for an adapter during a reload":    420122,
+		"a server blocks again after a long stall":        420175,
+		"a new spare is blocked when a race begins":       460190,
+		"a request waits at a server that returns 500":    460196,
+		"a long prompt returns to its lost host":          500052,
+		"a race lasts for more than ten minutes":          720030,
+		"a blocked spare begins to drain":                 620345,
+		"a chat pauses beside another gate's requests":    640438,
+		"a server freezes just after its output":          680381,
+		"a second attempt is on a leaving spare":          500351,
+		"a first burst meets a large server":              700079,
+		"a first burst meets gauges that lag":             740154,
+		"a long prompt has been read by a leaving spare":  950223,
+		"a second attempt waits to probe a blocked spare": 965149,
 	} {
 		t.Run(name, func(t *testing.T) { simulateSpares(t, seed) })
 	}
@@ -582,7 +583,7 @@ func simulateSpares(t *testing.T, seed uint64) bool {
 	sc, without := drawWithSpares(seed)
 	c := throughGates(t, sc, 0)
 	twin := directly(t, without, 0)
-	command := fmt.Sprintf("make simulate SEED=%d SEEDS=1 ARGS='-run Spares'", seed)
+	command := fmt.Sprintf("make simulate SEED=%d SEEDS=1 ARGS='-run Simulation_Spares %s'", seed, untilItFails)
 	report(t, judgeSpares(c, twin), c.run, twin, command)
 
 	onSpare := "starts on " + serverName(len(without.hosts))
