@@ -27,6 +27,9 @@ type Work struct {
 	Waiting int
 	// LongestWait is the longest of their waits.
 	LongestWait time.Duration
+	// Old counts those of them that the server has had for 5 s, so that even gauges that lag must
+	// show them.
+	Old int
 	// Pooled is set if one of them is balanced, so that the server holds up no other request.
 	Pooled bool
 

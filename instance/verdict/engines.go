@@ -46,6 +46,7 @@ func (j *Judge) checkEngines(askedAt time.Duration, engines *evidence.Engines) {
 	stuckTime := stuckIntervals * j.limits.Interval
 	waitsLong := j.gate.work.LongestWait >= stuckTime
 	oldestIsMissing := j.trackOldest(stuckTime)
+	oldOneIsMissing := j.trackOld() || oldestIsMissing
 
 	previous := j.engineStates()
 	j.engines = nil
@@ -62,7 +63,7 @@ func (j *Judge) checkEngines(askedAt time.Duration, engines *evidence.Engines) {
 		switch {
 		case moved:
 			engine.movedAt = j.watched
-		case oldestIsMissing && alreadyStuck == "" && askedAt-engine.movedAt >= stuckTime:
+		case oldOneIsMissing && alreadyStuck == "" && askedAt-engine.movedAt >= stuckTime:
 			engine.since = min(engine.since, askedAt-stuckTime)
 		}
 		still := askedAt - engine.since
@@ -108,6 +109,18 @@ func (j *Judge) trackOldest(minWait time.Duration) bool {
 	again := j.watched-gate.oldestMissedAt <= overdue+j.limits.Interval
 	gate.oldestMissedAt = j.watched
 	return again
+}
+
+// trackOld is trackOldest for a server whose other engines are never all idle. It reports whether the
+// last two readings have shown fewer requests than are old and still waiting.
+func (j *Judge) trackOld() bool {
+	gate := &j.gate
+	shown := int(requests(j.counters.latest))
+	mostShown := max(shown, gate.previouslyShown)
+	fewestOld := min(gate.work.Old, gate.previouslyOld)
+	gate.previouslyShown = shown
+	gate.previouslyOld = gate.work.Old
+	return gate.missing && mostShown < fewestOld
 }
 
 // engineHangs reports whether more than the gate's count of requests speaks against a stuck engine.

@@ -58,6 +58,10 @@ type gateState struct {
 	recentlyWaiting [lagReadings]int
 	// oldestMissedAt is when the counters last showed no request, although one had waited long.
 	oldestMissedAt time.Duration
+	// previouslyShown is how many requests the counters showed at the reading before the latest.
+	previouslyShown int
+	// previouslyOld is evidence.Work.Old at that time.
+	previouslyOld int
 	// lost is set once missing has lasted without any output, until a request succeeds.
 	lost bool
 }

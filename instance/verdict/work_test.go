@@ -311,6 +311,38 @@ func TestJudge_EnginesAreJudgedApart(t *testing.T) {
 	}
 }
 
+// Gauges that lag show requests that have ended, so the missing one is hidden most of the time.
+func TestJudge_AHungEngineBesideOthersThatAreNeverIdle(t *testing.T) {
+	for name, c := range map[string]struct {
+		// shown has the requests of each reading, and repeats.
+		shown []uint32
+		old   int
+		stuck bool
+	}{
+		"an old request is missing":      {[]uint32{3, 3, 2, 2}, 3, true},
+		"a new one is not shown yet":     {[]uint32{3, 3, 2, 2}, 2, false},
+		"a reading overtakes a response": {[]uint32{3, 3, 3, 2}, 3, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			g := newGated()
+			g.readErr = nil
+			g.work.Waiting = 3
+			g.work.Old = c.old
+			g.pass(3*stuckIntervals*quick.Interval, func() {
+				steps := g.reading.Steps + 1
+				shown := c.shown[int(steps)%len(c.shown)]
+				g.reading = preset.Progress{Steps: steps, Completed: steps, Running: shown}
+				g.reading.Engines = &evidence.Engines{"0": {Steps: steps, Requests: shown}, "1": {}}
+				g.work.Output++
+				g.work.LongestWait += quick.Interval
+			})
+			if suspicion := g.Verdict().Suspicion; (suspicion.Engine == "1") != c.stuck {
+				t.Errorf("the suspicion is %+v", suspicion)
+			}
+		})
+	}
+}
+
 // An old vLLM sends each canary to the engine with the fewest requests, so only the first may miss.
 func TestJudge_ARequestStaysOnAHungEngine(t *testing.T) {
 	for name, c := range map[string]struct {

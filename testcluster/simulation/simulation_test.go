@@ -159,6 +159,7 @@ func TestRareSeeds(t *testing.T) {
 		"a fatal stream is raced from a queue":                 2462,
 		"bystanders are on the last server to crash":           690218,
 		"all servers refuse a gate that has slept":             920857,
+		"the other engines are never idle":                     971949,
 	} {
 		t.Run(name, func(t *testing.T) { simulate(t, seed) })
 	}

@@ -58,6 +58,9 @@ func addAttempt(work *evidence.Work, attempt *exchange.Attempt, now time.Time) {
 		if since := attempt.WaitingSince(); since != 0 {
 			work.Waiting++
 			work.LongestWait = max(work.LongestWait, now.Sub(waitBegan(attempt, since, now)))
+			if isOld(attempt, now) {
+				work.Old++
+			}
 			work.MayTakeLong = work.MayTakeLong || attempt.MayTakeLong
 			work.Pooled = work.Pooled || attempt.Kind() == attempts.Balanced
 		}
@@ -74,6 +77,12 @@ func addAttempt(work *evidence.Work, attempt *exchange.Attempt, now time.Time) {
 	} else {
 		work.Unanswered = max(work.Unanswered, age)
 	}
+}
+
+// isOld reports whether the server has had an attempt's whole request for balance.StallTime.
+func isOld(attempt *exchange.Attempt, now time.Time) bool {
+	uploaded := attempt.Request.Upload.LastProgress(now)
+	return min(now.Sub(attempt.SentAt()), now.Sub(uploaded)) >= balance.StallTime
 }
 
 // movesWithLease reports whether the next primary would take over an attempt.
