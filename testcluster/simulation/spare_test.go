@@ -571,6 +571,7 @@ func TestRareSeeds_Spares(t *testing.T) {
 		"a first burst meets gauges that lag":             740154,
 		"a long prompt has been read by a leaving spare":  950223,
 		"a second attempt waits to probe a blocked spare": 965149,
+		"streams were fast before a server became slow":   985317,
 	} {
 		t.Run(name, func(t *testing.T) { simulateSpares(t, seed) })
 	}

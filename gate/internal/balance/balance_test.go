@@ -173,3 +173,24 @@ func TestLimitGuesses(t *testing.T) {
 		}
 	}
 }
+
+func TestMeter_OldStreamsDoNotHideASlowdown(t *testing.T) {
+	const fast, slow = 100 * time.Millisecond, 2 * time.Second
+	var meter Meter
+	now := time.Now()
+	add := func(samples *Samples, value, want time.Duration) {
+		t.Helper()
+		now = now.Add(time.Second)
+		samples.Add(now, value)
+		if got := meter.Pace(now).Latest; got != want {
+			t.Errorf("the latest time per token is %v, want %v", got, want)
+		}
+	}
+
+	add(&meter.Events, fast, 0)
+	add(&meter.Events, fast, fast)
+	add(&meter.Tokens, slow, fast)
+	add(&meter.Tokens, slow, slow)
+	add(&meter.Events, fast, fast)
+	add(&meter.Tokens, slow, fast)
+}

@@ -14,6 +14,8 @@ const (
 	// A median needs minSamples of the last maxSamples, none older than sampleAge.
 	minSamples, maxSamples = 5, 15
 	sampleAge              = 2 * time.Minute
+	// latestSamples is how many of them Pace.Latest goes by.
+	latestSamples = 2
 	// A server is slow at these multiples of its peers' time. Whole responses vary more than
 	// events.
 	slowEvents, slowResponses = 3, 5
@@ -57,10 +59,25 @@ func (m *Meter) Pace(now time.Time) Pace {
 	return Pace{
 		Event:    m.Events.median(now),
 		Token:    m.Tokens.median(now),
-		Latest:   cmp.Or(m.Events.latest(now), m.Tokens.latest(now)),
+		Latest:   m.latest(now),
 		Response: m.Responses.median(now),
 		Failing:  len(m.Failures.recent(now)) >= minSamples,
 	}
+}
+
+// latest returns Pace.Latest. Streams are more exact, but once two other responses have followed the
+// last one, it would hide a change.
+func (m *Meter) latest(now time.Time) time.Duration {
+	events := m.Events.latest(now)
+	tokens := m.Tokens.latest(now)
+	if events == 0 || tokens == 0 {
+		return cmp.Or(events, tokens)
+	}
+	lastStream := m.Events[len(m.Events)-1]
+	if m.Tokens[len(m.Tokens)-latestSamples].at.After(lastStream.at) {
+		return tokens
+	}
+	return events
 }
 
 // Samples are the most recent measurements of one kind.
@@ -86,12 +103,11 @@ func (s *Samples) recent(now time.Time) (values []time.Duration) {
 }
 
 func (s *Samples) latest(now time.Time) time.Duration {
-	const count = 2
 	values := s.recent(now)
-	if len(values) < count {
+	if len(values) < latestSamples {
 		return 0
 	}
-	return slices.Min(values[len(values)-count:])
+	return slices.Min(values[len(values)-latestSamples:])
 }
 
 func (s *Samples) median(now time.Time) time.Duration {
