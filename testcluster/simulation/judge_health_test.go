@@ -117,7 +117,7 @@ func (r *run) arrived(at *engine, id int) {
 		var justEvicted bool
 		r.change(func() { justEvicted = time.Since(r.results[id].evictedAt) <= sampleInterval+2*r.roundTrip(id) })
 		notice := lossNotice + 2*r.roundTrip(id)
-		changeUnnoticed := r.justLost(notice) || r.justReturned(notice)
+		changeUnnoticed := r.justLost(notice) || r.justCrashed(notice) || r.justReturned(notice)
 		if stalled > 0 && !justEvicted && !changeUnnoticed && r.countServers((*engine).works) == 1 {
 			r.observe("copied the cause of a stall to the last server", id, "it reaches %s", at.name)
 		}

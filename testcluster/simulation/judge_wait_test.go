@@ -56,6 +56,13 @@ func (r *run) justLost(within time.Duration) bool {
 	})
 }
 
+// justCrashed reports whether a fault has crashed a server within a time.
+func (r *run) justCrashed(within time.Duration) bool {
+	return slices.ContainsFunc(r.faults, func(f fault) bool {
+		return f.kind == crash && r.now() >= f.at && r.now() < f.at+within
+	})
+}
+
 // justReturned reports whether a lost host has come back within a time.
 func (r *run) justReturned(within time.Duration) bool {
 	return slices.ContainsFunc(r.faults, func(f fault) bool {
