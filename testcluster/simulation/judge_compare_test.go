@@ -212,7 +212,8 @@ func compareTimes(figures map[subject]figure, whose string, jobs []int, gated, t
 			got, direct := &gated.results[id], &twin.results[id]
 			j := gated.jobs[id]
 			streamsText := j.stream && j.tokens > 0
-			bothWaited := got.hasWholeWait(j) && len(got.calls) == 1 && direct.hasWholeWait(j) // other rules judge failures
+			// Other rules judge failures.
+			bothWaited := got.hasWholeWait(j) && len(got.calls) == 1 && direct.hasWholeWait(j)
 			if !bothWaited || feeling.streamsOnly && !streamsText {
 				continue
 			}
