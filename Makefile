@@ -9,8 +9,8 @@ GOLANGCI_VERSION := v2.12.2
 BUF_VERSION := v1.66.0
 APIDIFF_VERSION := v0.0.0-20261211212107-2c960c75c82f
 GOVULNCHECK_VERSION := v1.10.0
-# Releases 0.1.0 to 0.5.0, which every later version must stay compatible with.
-RELEASES := 59b1506 493affa9 a08b2259 25488831 0e034e0b
+# Releases 0.1.0 to 0.6.0, which every later version must stay compatible with.
+RELEASES := 59b1506 493affa9 a08b2259 25488831 0e034e0b 31eb4679
 VERSION := $(shell cat internal/base/build/VERSION)
 SEED ?=
 
