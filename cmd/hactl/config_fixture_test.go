@@ -7,9 +7,10 @@ import (
 	"testing"
 )
 
-// Release 0.5.0 can read the fixture, so hactl must also keep writing it this way.
+// Release 0.6.0 wrote the fixture. Release 0.5.0 can read it, so hactl must also keep writing it
+// this way.
 func TestFixture_SSHContexts(t *testing.T) {
-	const path = "testdata/ssh-contexts.yaml"
+	const path = "../../internal/testutil/compat/testdata/v0.6.0/contexts.yaml"
 	t.Setenv("HACTL_CONFIG", path)
 	want, err := os.ReadFile(path)
 	if err != nil {

@@ -35,7 +35,7 @@ func TestMain(m *testing.M) {
 func eachRelease(t *testing.T, test func(t *testing.T, release string)) {
 	t.Helper()
 	t.Parallel()
-	for _, release := range []string{"v0.1.0", "v0.2.0", "v0.3.0", "v0.4.0", "v0.5.0"} {
+	for _, release := range []string{"v0.1.0", "v0.2.0", "v0.3.0", "v0.4.0", "v0.5.0", "v0.6.0"} {
 		t.Run(release, func(t *testing.T) {
 			t.Parallel()
 			test(t, release)

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/hastate/hastate/fsm"
 	"github.com/hastate/hastate/internal/backup/backupstore"
 	"github.com/hastate/hastate/internal/cluster/recovery"
 	"github.com/hastate/hastate/internal/observe/availability"
@@ -49,6 +50,7 @@ func TestFixture_RecoveryAndAvailability(t *testing.T) {
 	t.Run("v0.3.0", func(t *testing.T) { testRecoveryAndAvailability(t, "v0.3.0", feature.Level3) })
 	t.Run("v0.4.0", func(t *testing.T) { testRecoveryAndAvailability(t, "v0.4.0", feature.Level3) })
 	t.Run("v0.5.0", func(t *testing.T) { testRecoveryAndAvailability(t, "v0.5.0", feature.Level3) })
+	t.Run("v0.6.0", func(t *testing.T) { testRecoveryAndAvailability(t, "v0.6.0", feature.Level3) })
 }
 
 func testRecoveryAndAvailability(t *testing.T, release string, level uint32) {
@@ -62,22 +64,42 @@ func testRecoveryAndAvailability(t *testing.T, release string, level uint32) {
 	if err != nil || generation.Current() == 0 || generation.Removed() {
 		t.Errorf("generation %d, removed %t, %v", generation.Current(), generation.Removed(), err)
 	}
-	want := expected[pb.GetAvailabilityResponse](t, dir, "availability")
-	server := availability.Server{State: state, Now: func() time.Time { return time.UnixMilli(want.GetUntilUnixMs()) }}
-	got, err := server.GetAvailability(t.Context(), &pb.GetAvailabilityRequest{
-		Group: "chat",
-		Level: pb.ReadLevel_READ_LEVEL_LOCAL,
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	got, want := reportAvailability(t, state, dir)
 	compare(t, "outages", got.GetOutages(), want.GetOutages())
 	compare(t, "causes", got.GetCauses(), want.GetCauses())
 }
 
+// A server of the pool could serve while the lease of the killed primary ran out.
+func TestFixture_PoolAvailability(t *testing.T) {
+	t.Parallel()
+	dir := unpack(t, "v0.6.0", "pool")
+	got, want := reportAvailability(t, openState(t, dir), dir)
+	if want.GetPool().GetTotals().GetUnplannedDownMs() >= want.GetTotals().GetUnplannedDownMs() {
+		t.Fatalf("the fixture has no covered outage: %v", want)
+	}
+	compare(t, "outages", got.GetOutages(), want.GetOutages())
+	compare(t, "pool", []*pb.PoolAvailability{got.GetPool()}, []*pb.PoolAvailability{want.GetPool()})
+}
+
+// reportAvailability returns the reports of this version and of the release, for the same period.
+func reportAvailability(t *testing.T, state *fsm.Machine, dir string) (got, want *pb.GetAvailabilityResponse) {
+	t.Helper()
+	want = expected[pb.GetAvailabilityResponse](t, dir, "availability")
+	server := availability.Server{State: state, Now: func() time.Time { return time.UnixMilli(want.GetUntilUnixMs()) }}
+	got, err := server.GetAvailability(t.Context(), &pb.GetAvailabilityRequest{
+		Group:       "chat",
+		SinceUnixMs: want.GetSinceUnixMs(),
+		Level:       pb.ReadLevel_READ_LEVEL_LOCAL,
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return got, want
+}
+
 func TestFixture_BackupStore(t *testing.T) {
 	t.Parallel()
-	for _, release := range []string{"v0.2.0", "v0.3.0", "v0.4.0", "v0.5.0"} {
+	for _, release := range []string{"v0.2.0", "v0.3.0", "v0.4.0", "v0.5.0", "v0.6.0"} {
 		t.Run(release, func(t *testing.T) {
 			t.Parallel()
 			testBackupStore(t, release)

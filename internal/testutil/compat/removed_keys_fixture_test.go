@@ -34,7 +34,17 @@ const (
 // files still have the key, and only its data directory has the removal.
 func TestFixture_RemovedKeys(t *testing.T) {
 	t.Parallel()
-	dir := unpack(t, "v0.5.0", "removed-keys")
+	for _, release := range []string{"v0.5.0", "v0.6.0"} {
+		t.Run(release, func(t *testing.T) {
+			t.Parallel()
+			testRemovedKeys(t, release)
+		})
+	}
+}
+
+func testRemovedKeys(t *testing.T, release string) {
+	t.Helper()
+	dir := unpack(t, release, "removed-keys")
 	requireText(t, dir, "installed/client-keys", removedKey)
 	keys, err := gate.OpenAPIKeys(filepath.Join(dir, "installed", "client-keys"))
 	must(t, err)

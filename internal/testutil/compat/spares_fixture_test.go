@@ -15,13 +15,21 @@ import (
 	"github.com/hastate/hastate/internal/security/pki"
 )
 
+// eachSpares runs a test on the fleet with spares of each release that has one.
+func eachSpares(t *testing.T, test func(t *testing.T, release string)) {
+	t.Helper()
+	for _, release := range []string{"v0.5.0", "v0.6.0"} {
+		t.Run(release, func(t *testing.T) { test(t, release) })
+	}
+}
+
 // unpackSpares returns the directory of a fleet with spares and references. It has a new CA, and
 // the variables that its fleet.yaml names have the values that the release saw.
-func unpackSpares(t *testing.T) string {
+func unpackSpares(t *testing.T, release string) string {
 	t.Helper()
 	t.Setenv("CI_KEY", "ci-key-0123456789abcdef")
 	t.Setenv("HUB_TOKEN", "token-from-a-variable")
-	dir := filepath.Join(unpack(t, "v0.5.0", "spares"), "prod")
+	dir := filepath.Join(unpack(t, release, "spares"), "prod")
 	_, err := pki.Init(dir, 2*365*24*time.Hour)
 	must(t, err)
 	return dir
@@ -46,8 +54,11 @@ func requireText(t *testing.T, dir, path string, texts ...string) {
 	}
 }
 
-func TestFixture_Spares(t *testing.T) {
-	dir := unpackSpares(t)
+func TestFixture_Spares(t *testing.T) { eachSpares(t, testSpares) }
+
+func testSpares(t *testing.T, release string) {
+	t.Helper()
+	dir := unpackSpares(t, release)
 	before := essentials(t, dir)
 	plan := rewrite(t, dir)
 	if warnings := strings.Join(plan.Warnings, "\n"); strings.Contains(warnings, "by hand") {
@@ -66,9 +77,12 @@ func TestFixture_Spares(t *testing.T) {
 	requireText(t, dir, "10.0.0.3/chat-spare0/hanode.yaml", "stall: {decode: 1m0s, prefill: 10m0s, idle: 30s}")
 }
 
-func TestFixture_References(t *testing.T) {
+func TestFixture_References(t *testing.T) { eachSpares(t, testReferences) }
+
+func testReferences(t *testing.T, release string) {
+	t.Helper()
 	const serverEnv, keyFile = "10.0.0.1/chat-1/node.env", "10.0.0.1/client-keys"
-	dir := unpackSpares(t)
+	dir := unpackSpares(t, release)
 	rewrite(t, dir)
 	requireText(t, dir, serverEnv, "HF_TOKEN=token-from-a-variable\n", "LICENSE=license-from-a-file\n")
 
@@ -86,10 +100,17 @@ func TestFixture_References(t *testing.T) {
 }
 
 // If the directory did not descend from a host's revision.json, 'hactl apply' would refuse it.
-func TestFixture_RevisionFile(t *testing.T) {
-	dir := unpackSpares(t)
+func TestFixture_RevisionFile(t *testing.T) { eachSpares(t, testRevisionFile) }
+
+func testRevisionFile(t *testing.T, release string) {
+	t.Helper()
+	dir := unpackSpares(t, release)
 	released := revision.Parse([]byte(readFile(t, dir, "10.0.0.3", revision.File)))
-	if released.ID() != "2-577316742f0b" || released.Own() != "57e90933591e" {
+	want := map[string]struct{ id, own string }{
+		"v0.5.0": {"2-577316742f0b", "57e90933591e"},
+		"v0.6.0": {"2-b17ca2220079", "1fc631bbfcbd"},
+	}[release]
+	if released.ID() != want.id || released.Own() != want.own {
 		t.Fatalf("the revision is %s: %+v", released.ID(), released)
 	}
 	plan := rewrite(t, dir)

@@ -16,7 +16,13 @@ import (
 
 func TestFixture_StoredVersions(t *testing.T) {
 	t.Parallel()
-	text := readFile(t, unpack(t, "versions", "fleet"), "stored-revision.json")
+	t.Run("before v0.6.0", func(t *testing.T) { testStoredVersions(t, unpack(t, "versions", "fleet")) })
+	t.Run("v0.6.0", func(t *testing.T) { testStoredVersions(t, unpack(t, "v0.6.0", "versions")) })
+}
+
+func testStoredVersions(t *testing.T, fixture string) {
+	t.Helper()
+	text := readFile(t, fixture, "stored-revision.json")
 	stored := revision.Parse([]byte(text))
 	if stored.Versions["chat"] != "smol:v2" || string(stored.Encode()) != text {
 		t.Errorf("%s is read as %+v", text, stored)
@@ -25,7 +31,14 @@ func TestFixture_StoredVersions(t *testing.T) {
 
 func TestFixture_DirectoryRemembersRemovedKey(t *testing.T) {
 	t.Parallel()
-	dir := filepath.Join(unpack(t, "versions", "fleet"), "prod")
+	t.Run("before v0.6.0", func(t *testing.T) { testRemembersKey(t, unpack(t, "versions", "fleet"), "10.0.0.1") })
+	t.Run("v0.6.0", func(t *testing.T) { testRemembersKey(t, unpack(t, "v0.6.0", "versions"), "127.0.0.1") })
+}
+
+func testRemembersKey(t *testing.T, fixture, host string) {
+	t.Helper()
+	dir := filepath.Join(fixture, "prod")
+	keyFile := filepath.Join(host, "client-keys")
 	_, err := pki.Init(dir, 2*365*24*time.Hour)
 	must(t, err)
 	kept := strings.TrimSpace(readFile(t, dir, "client-key"))
@@ -35,8 +48,8 @@ func TestFixture_DirectoryRemembersRemovedKey(t *testing.T) {
 	file := strings.Replace(readFile(t, dir, provision.FleetFile), "keys: {", "keys: {old: [client-key-old], ", 1)
 	must(t, os.WriteFile(filepath.Join(dir, provision.FleetFile), []byte(file), 0o600))
 	rewrite(t, dir)
-	requireText(t, dir, "10.0.0.1/client-keys", "default: "+kept, "old: ")
-	if strings.Contains(readFile(t, dir, "10.0.0.1/client-keys"), removed) {
+	requireText(t, dir, keyFile, "default: "+kept, "old: ")
+	if strings.Contains(readFile(t, dir, keyFile), removed) {
 		t.Error("the removed key is back")
 	}
 }

@@ -319,3 +319,78 @@ operator status -o json >expected/status.json || true # it has problems
 stop TERM
 find prod installed \( -name '*.pem' -o -name '*.key' \) -delete
 pack removed-keys data installed prod
+
+hactl reset --help >/dev/null 2>&1 || exit 0 # the rest is new in 0.6.0
+mkdir -p "$work/versions/expected" "$work/versions/prod"
+cd "$work/versions"
+cat >prod/fleet.yaml <<'END'
+version: 1
+hosts: [127.0.0.1]
+keys: {default: [client-key], old: [client-key-old]}
+models:
+  chat: {preset: vllm, version: "smol:v2", command: "vllm serve /srv/{name}-{version}"}
+END
+operator init --dir prod >/dev/null
+cp -r prod/127.0.0.1 installed
+hanode run --config installed/hanode.yaml --data-dir data >>"$work/log" 2>&1 &
+nodes+=($!)
+await operator model list
+sed -i 's/, old: \[client-key-old\]//' prod/fleet.yaml
+apply 2
+operator session -g hastate-fleet get revision --value | sed 's/"by":"[^"]*"/"by":"operator@example"/' >stored-revision.json
+stop TERM
+find prod \( -name '*.pem' -o -name '*.key' \) -delete
+pack versions prod stored-revision.json
+
+rm -f "$out/contexts.yaml"
+set_context() { HACTL_CONFIG=$out/contexts.yaml operator context set "$@" >/dev/null; }
+set_context private --endpoints 127.0.0.2:7001 --ssh
+set_context direct --endpoints 127.0.0.1:7001
+
+# Two balanced servers. While the killed primary's lease runs out, the other one covers the outage.
+mkdir -p "$work/pool/expected"
+cd "$work/pool"
+run_node 1 --data-dir data --bootstrap-expect 1 --gate-listen 127.0.0.1:17015 --gate-balance spread
+await shows GROUP_PHASE_SERVING primary chat
+run_node 2 --data-dir standby --replica --join "$HACTL_ENDPOINTS" --gate-listen 127.0.0.1:17025 --gate-balance spread
+await hactl switchover chat --to n2
+sleep 2 # a server covers no outage that begins just after it was the primary
+kill -KILL "${nodes[-1]}"
+wait "${nodes[-1]}" 2>/dev/null || true
+unset 'nodes[-1]'
+lost_node_is_covered() { hactl session -g hastate-fleet get covered-outages/chat --value | jq -e '.parts[] | select(.cause == 1)'; }
+await lost_node_is_covered
+await shows GROUP_PHASE_SERVING primary chat
+hactl availability chat -o json >expected/availability.json
+stop TERM
+pack pool data
+
+# The node's server crashes once. A script then stands in for the next binary of a reload: it passes
+# the check, saves what it is told, and declines, so the node goes on with its own binary.
+mkdir -p "$work/reload/bin"
+cd "$work/reload"
+ln -s "$programs/hanode" bin/hanode
+PATH=$PWD/bin:$PATH run_node 1 --data-dir data --bootstrap-expect 1 --gate-listen 127.0.0.1:17015 --instance-fence gate
+await shows GROUP_PHASE_SERVING primary chat
+keeper=$(pgrep -P "${nodes[0]}")
+kill -KILL "$(pgrep -P "$keeper")"
+await shows '"returned_unix_ms": "[1-9]' history chat
+await shows GROUP_PHASE_SERVING primary chat
+hactl history chat -o json >"$out/handover-history.json"
+rm bin/hanode
+cat >bin/hanode <<'END'
+#!/usr/bin/env python3
+import json, os, pathlib
+
+os.set_blocking(3, True)
+message = open(3, "rb", closefd=False).readline()
+if json.loads(message)["State"]["CheckOnly"]:
+    os.write(3, b'""\n')
+else:
+    pathlib.Path("handover.json").write_bytes(message)
+    os.write(3, b'"saved"\n')
+END
+chmod +x bin/hanode
+hanode reload --force "${nodes[0]}" >>"$work/log" 2>&1 || true
+jq .State handover.json >"$out/handover.json"
+stop TERM
