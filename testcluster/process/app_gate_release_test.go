@@ -23,6 +23,8 @@ func TestAppGate_MixedReleases(t *testing.T) { testMixedAppGate(t, release040) }
 
 func TestAppGate_MixedWith050(t *testing.T) { testMixedAppGate(t, release050) }
 
+func TestAppGate_MixedWith060(t *testing.T) { testMixedAppGate(t, release060) }
+
 // testMixedAppGate runs a directory that a release wrote, with that release's application gate
 // beside new members, and the reverse. A stream for an alias must survive the loss of its server.
 func testMixedAppGate(t *testing.T, with release) {

@@ -278,6 +278,8 @@ func TestReload_From040(t *testing.T) { testReloadFrom(t, release040) }
 
 func TestReload_From050(t *testing.T) { testReloadFrom(t, release050) }
 
+func TestReload_From060(t *testing.T) { testReloadFrom(t, release060) }
+
 // testReloadFrom reloads each node from a release to this version and back, under load. In each
 // mix of versions, the primary's model server is killed.
 func testReloadFrom(t *testing.T, from release) {

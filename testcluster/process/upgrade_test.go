@@ -33,6 +33,7 @@ var (
 	release030 = release{"a08b2259", "v0.3.0", feature.Level3}
 	release040 = release{"25488831", "v0.4.0", feature.Level3}
 	release050 = release{"0e034e0b", "v0.5.0", feature.Level3}
+	release060 = release{"31eb4679", "v0.6.0", feature.Level3}
 )
 
 // buildRelease builds hanode, hactl and testdata/oldclient from the source of the release, and
@@ -70,6 +71,8 @@ func TestUpgradeFrom030(t *testing.T) { testUpgrade(t, release030) }
 func TestUpgradeFrom040(t *testing.T) { testUpgrade(t, release040) }
 
 func TestUpgradeFrom050(t *testing.T) { testUpgrade(t, release050) }
+
+func TestUpgradeFrom060(t *testing.T) { testUpgrade(t, release060) }
 
 func testUpgrade(t *testing.T, from release) {
 	t.Helper()
