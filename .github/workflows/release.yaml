@@ -57,7 +57,7 @@ jobs:
         with:
           go-version: "1.26"
           check-latest: true
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - name: Publish the archives, packages, chart, wheel, SBOMs and checksums
