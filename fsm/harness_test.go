@@ -3,6 +3,7 @@
 package fsm
 
 import (
+	"flag"
 	"io"
 	"os"
 	"path/filepath"
@@ -12,11 +13,19 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/hastate/hastate/internal/testutil/exhaustive"
 	"github.com/hastate/hastate/internal/testutil/statetest"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	if exhaustive.Sampling() {
+		if err := flag.Set("rapid.checks", "20"); err != nil { // the default is 100
+			panic(err)
+		}
+	}
+	goleak.VerifyTestMain(m)
+}
 
 const (
 	codeOK       = pb.ResultCode_RESULT_CODE_OK

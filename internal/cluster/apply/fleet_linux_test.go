@@ -70,7 +70,7 @@ func TestRandomEdits(t *testing.T) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := newSite(t)
-				for i, edit := range fleetedits.Sequence(seed, 10) {
+				for i, edit := range fleetedits.Sequence(seed, exhaustive.Sample(3, 10)) {
 					s.tryEdit(edit)
 					if i == 0 {
 						s.watchAvailability()

@@ -16,6 +16,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -44,6 +45,7 @@ func TestMain(m *testing.M) {
 		hosts[address] = sockets.Substitute
 	}
 	sockets.Substitute = hosts
+	debug.SetGCPercent(400) // on fake time, the tests are bound by CPU
 	m.Run()
 }
 

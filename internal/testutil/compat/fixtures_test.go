@@ -20,6 +20,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate/fsm"
+	"github.com/hastate/hastate/internal/testutil/exhaustive"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -32,10 +33,18 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
+// releasesSince returns the releases from first on. A node needs seconds for each fixture, so the
+// sample has only the oldest and the newest.
+func releasesSince(first string) []string {
+	all := []string{"v0.1.0", "v0.2.0", "v0.3.0", "v0.4.0", "v0.5.0", "v0.6.0"}
+	releases := all[slices.Index(all, first):]
+	return exhaustive.Sample([]string{first, all[len(all)-1]}, releases)
+}
+
 func eachRelease(t *testing.T, test func(t *testing.T, release string)) {
 	t.Helper()
 	t.Parallel()
-	for _, release := range []string{"v0.1.0", "v0.2.0", "v0.3.0", "v0.4.0", "v0.5.0", "v0.6.0"} {
+	for _, release := range releasesSince("v0.1.0") {
 		t.Run(release, func(t *testing.T) {
 			t.Parallel()
 			test(t, release)

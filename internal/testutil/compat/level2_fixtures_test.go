@@ -99,7 +99,7 @@ func reportAvailability(t *testing.T, state *fsm.Machine, dir string) (got, want
 
 func TestFixture_BackupStore(t *testing.T) {
 	t.Parallel()
-	for _, release := range []string{"v0.2.0", "v0.3.0", "v0.4.0", "v0.5.0", "v0.6.0"} {
+	for _, release := range releasesSince("v0.2.0") {
 		t.Run(release, func(t *testing.T) {
 			t.Parallel()
 			testBackupStore(t, release)
