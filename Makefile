@@ -177,6 +177,10 @@ breaking: tools ## the API and the log records may only grow
 compat: $(TOOLS)/apidiff-$(APIDIFF_VERSION) ## the exported Go API may only grow since RELEASES
 	scripts/compat.sh $(RELEASES)
 
+.PHONY: compat-last
+compat-last: $(TOOLS)/apidiff-$(APIDIFF_VERSION) ## the same since the last release only, as in CI
+	scripts/compat.sh $(lastword $(RELEASES))
+
 govulncheck: $(TOOLS)/govulncheck-$(GOVULNCHECK_VERSION) ## known vulnerabilities in code that is called; needs vuln.go.dev, or ARGS="-db file:///PATH"
 	$(TOOLS)/govulncheck $(ARGS) ./...
 
