@@ -134,14 +134,18 @@ CHAOS = go build -o bin/chaos ./testcluster/chaos && bin/chaos
 chaos: ## break real clusters for DURATION and check histories; SEED, FAULTS, NODES, ARGS
 	@$(CHAOS) -duration "$(DURATION)" -faults "$(FAULTS)" -nodes "$(NODES)" $(if $(SEED),-seed "$(SEED)") $(ARGS)
 
-.PHONY: simulate
+.PHONY: simulate scorecard simulate-mutants
+SEEDED = go run ./testcluster/simulation/seeded -count=1 -timeout 0
 SEEDS ?= 2000
-simulate: ## gates against direct connections, in fake time; SEED, SEEDS, ARGS=-everything
-	go test -count=1 -timeout 2h -run '^TestSimulation$$' ./testcluster/simulation -seed $(or $(SEED),$$(date +%s)000) -seeds $(SEEDS) $(ARGS)
+simulate: ## check the simulation's invariants in fresh seeds; SEED, SEEDS, LOGS=DIRECTORY, ARGS=-v
+	$(SEEDED) -run '^TestSimulation$$' ./testcluster/simulation -seed $(or $(SEED),$$(date +%s)000) -seeds $(SEEDS) \
+		$(if $(LOGS),-logs '$(abspath $(LOGS))') $(ARGS)
 
-.PHONY: simulate-mutants
-simulate-mutants: ## show that the simulation's sample catches ten broken gates
-	go test -count=1 -timeout 60m -v -run '^TestSimulationCatches$$' ./testcluster/chaos/mutant -refute
+scorecard: ## compare gates with direct connections, and that with the committed figures; UPDATE=1 rewrites those
+	$(SEEDED) -run '^Test(SeedsRepeat|Scorecard)$$' ./testcluster/simulation -seeded $(if $(UPDATE),-update) $(ARGS)
+
+simulate-mutants: ## show that the scorecard catches seeded bugs; MUTANTS=PATTERN
+	go test -count=1 -timeout 0 -v -run '^TestSimulationCatches$$/$(MUTANTS)' ./testcluster/chaos/mutant -refute
 
 chaos-mutants: ## show that the chaos suite catches seeded bugs; ARGS="-only NAME,... -quick"
 	@$(CHAOS) mutants -v $(if $(SEED),-seed $(SEED)) $(ARGS)

@@ -19,7 +19,7 @@ func TestBlockedServers_TakeRequestsThatTheirGatesHadRefused(t *testing.T) {
 	batch := client{name: "embeddings", key: "alice", site: 1, concurrency: 128}
 	sc.add(dice{rand.New(rand.NewPCG(1, 0))}, batch, 384, job{tokens: 1, vector: true})
 
-	r := throughGates(t, sc, 0)
+	r := throughGates(t, sc)
 	for id, result := range r.results {
 		if err := result.calls[0].err; err != nil {
 			t.Fatalf("job %d: %v", id, err)

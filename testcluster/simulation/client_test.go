@@ -18,6 +18,7 @@ import (
 
 	"github.com/tidwall/gjson"
 
+	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/sockets"
 )
 
@@ -26,7 +27,11 @@ const (
 	clientTimeout = 30 * time.Minute
 	// resubmitAfter is how long an application waits until it repeats a failed job.
 	resubmitAfter = 10 * s
-	// longPromptBytes is the size of a prompt that stops an engine.
+	// pollInterval is how often a client asks for the result of a background job.
+	pollInterval = 2 * s
+	// historyBytes is the size of what the requests of a conversation share.
+	historyBytes = 3000
+	// longPromptBytes is the size of a large document.
 	longPromptBytes = 100_000
 )
 
@@ -56,8 +61,7 @@ func (r *run) newTransport(resolve func(string) string) *http.Transport {
 func (r *run) runClients(a access) {
 	var workers sync.WaitGroup
 	defer workers.Wait()
-	for i, c := range r.clients {
-		c.start += r.lateStarts[i]
+	for _, c := range r.clients {
 		jobs, through := make(chan int, len(c.jobs)), a.transport(c.site)
 		for _, id := range c.jobs {
 			jobs <- id
@@ -69,6 +73,7 @@ func (r *run) runClients(a access) {
 				for id := range jobs {
 					planned := c.start + time.Duration(id-c.jobs[0])*c.interval
 					r.sleepUntil(max(r.now(), planned) + r.thinks[id])
+					r.change(func() { r.results[id].sent = r.now() })
 					result := r.call(through, c, id)
 					if result.failed() && !result.spoiled && !r.jobs[id].fatal && !r.limits[c.key].exactRate {
 						r.sleepUntil(r.now() + r.engine.restart + resubmitAfter)
@@ -85,7 +90,7 @@ func (r *run) runClients(a access) {
 func (r *run) call(through http.RoundTripper, c client, id int) call {
 	result := r.try(through, c, id)
 	backoff := s
-	jitter := rand.New(rand.NewPCG(r.variant, uint64(id)))
+	jitter := rand.New(rand.NewPCG(r.seed, uint64(id)))
 	for errors.Is(result.err, errOverLimit) && r.atLimit(id, result.began) {
 		// Without an SDK's jitter, all retries would hit or miss the same gap between two requests.
 		pause := backoff - time.Duration(jitter.Int64N(int64(backoff/4)))
@@ -94,6 +99,7 @@ func (r *run) call(through http.RoundTripper, c client, id int) call {
 		result = r.try(through, c, id)
 	}
 	r.change(func() { r.results[id].calls = append(r.results[id].calls, result) })
+	r.checkCall(id, result)
 	return result
 }
 
@@ -115,12 +121,11 @@ func (r *run) try(through http.RoundTripper, c client, id int) call {
 		r.results[id].delivery = delivery{}
 	})
 	result.err = r.await(through, c, id, &result)
-	result.ended, result.servable = r.now(), r.servable(c, nil)
 	r.note(id, "ends: %v", result.err)
 	r.change(func() {
 		result.delivery = r.results[id].delivery
 		r.results[id].pending = false
-		r.results[id].lastEnded = result.ended
+		r.results[id].lastEnded = r.now()
 	})
 	return result
 }
@@ -136,7 +141,7 @@ func (r *run) await(through http.RoundTripper, c client, id int, result *call) e
 	timeout := clientTimeout
 	timeoutErr := context.DeadlineExceeded
 	if c.idleTimeout > 0 {
-		timeout = c.idleTimeout - r.haste
+		timeout = c.idleTimeout
 		timeoutErr = errTimedOut
 	}
 	idle := time.AfterFunc(timeout, func() { cancel(timeoutErr) })
@@ -164,6 +169,9 @@ func (r *run) request(id int) (path, contentType, body string) {
 		body += fmt.Sprintf(part, `"file"; filename="a.wav"`, fmt.Sprintf("job %d.", id))
 		return speechPath, "multipart/form-data; boundary=part", body + "--part--\r\n"
 	}
+	if j.background {
+		return jobsPath, "application/json", fmt.Sprintf(`{"model":%q,"prompt":"job %d."}`, j.model, id)
+	}
 	if j.vector {
 		return embeddingsPath, "application/json", fmt.Sprintf(`{"model":%q,"input":"job %d."}`, j.model, id)
 	}
@@ -171,18 +179,17 @@ func (r *run) request(id int) (path, contentType, body string) {
 	var history, document, tools string
 	if j.conversation > 0 {
 		history = fmt.Sprintf(`{"role":"user","content":"text %d %s"},{"role":"assistant","content":"yes"},`,
-			j.conversation, strings.Repeat("x", 3000))
+			j.conversation, strings.Repeat("x", historyBytes))
 	}
-	if r.variant > 0 { // the text decides which servers a request prefers
-		history = fmt.Sprintf(`{"role":"system","content":"variant %d"},`, r.variant) + history
-	}
-	if j.blocks > 0 {
+	if j.longPrompt {
 		document = strings.Repeat("x", longPromptBytes) + " "
 	}
 	if j.toolCall > 0 {
 		tools = `"tools":[{"type":"function","function":{"name":"write","parameters":{"type":"object"}}}],`
 	}
-	messages := fmt.Sprintf(`[%s{"role":"user","content":"%sjob %d."}]`, history, document, id)
+	// The text decides which servers a request prefers, so it differs between seeds.
+	const format = `[{"role":"system","content":"seed %d"},%s{"role":"user","content":"%sjob %d."}]`
+	messages := fmt.Sprintf(format, r.seed, history, document, id)
 	body = fmt.Sprintf(`{"model":%q,"stream":%v,"priority":%d,%s`, j.model, j.stream, j.priority, tools)
 	if r.engine.responses && j.stream && j.toolCall == 0 {
 		return responsesPath, "application/json", body + `"store":false,"input":` + messages + "}"
@@ -204,18 +211,55 @@ func textOf(data string) (text string) {
 
 // send makes a job's request, and calls receive for each part of its output.
 func (r *run) send(ctx context.Context, through http.RoundTripper, id int, receive func(text string)) error {
-	j := r.jobs[id]
+	if r.jobs[id].background {
+		return r.poll(ctx, through, id, receive)
+	}
 	path, contentType, body := r.request(id)
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://localhost"+path, strings.NewReader(body))
+	return r.exchange(r.newRequest(ctx, id, http.MethodPost, path, contentType, body), through, id, receive)
+}
+
+// poll starts a background job, and asks for its result until that is ready.
+func (r *run) poll(ctx context.Context, through http.RoundTripper, id int, receive func(text string)) error {
+	path, contentType, body := r.request(id)
+	method := http.MethodPost
+	for {
+		var result string
+		attempt, cancel := context.WithCancel(ctx)
+		req := r.newRequest(attempt, id, method, path, contentType, body)
+		err := r.exchange(req, through, id, func(text string) { result = text })
+		cancel()
+		if err != nil {
+			return err
+		}
+		if result != "" {
+			receive(result)
+			return nil
+		}
+		if err := retry.Sleep(ctx, pollInterval); err != nil {
+			return err
+		}
+		method = http.MethodGet
+		path = fmt.Sprint(jobsPath, "/", id)
+		body = ""
+	}
+}
+
+func (r *run) newRequest(ctx context.Context, id int, method, path, contentType, body string) *http.Request {
+	req, err := http.NewRequestWithContext(ctx, method, "http://localhost"+path, strings.NewReader(body))
 	must(err)
 	req.Header = http.Header{"Authorization": {"Bearer " + secret(r.clientOf(id).key)}, "Content-Type": {contentType}}
 	req.Header.Set(jobHeader, strconv.Itoa(id))
+	return req
+}
+
+// exchange sends one HTTP request of a job, and calls receive for each part of the output.
+func (r *run) exchange(req *http.Request, through http.RoundTripper, id int, receive func(text string)) error {
 	res, err := through.RoundTrip(req)
 	if err != nil {
 		return err
 	}
 	defer res.Body.Close()
-	if res.StatusCode == http.StatusOK && j.stream {
+	if res.StatusCode == http.StatusOK && r.jobs[id].stream {
 		return readStream(res.Body, receive)
 	}
 

@@ -48,10 +48,6 @@ type cluster struct {
 	// leaseEndedAt is when the last primary lost its lease.
 	leaseEndedAt time.Time
 	noQuorum     bool
-	// mostAwake is the most servers on one GPU, and otherWaited the longest that otherGroup was
-	// neglected.
-	mostAwake   int
-	otherWaited time.Duration
 	// changed is closed at the next change.
 	changed chan struct{}
 }
@@ -76,6 +72,8 @@ type node struct {
 	model string
 	// record is what it has told the cluster of that status.
 	record *pb.Instance
+	// kills counts how often it has killed its server.
+	kills int
 	// spare is nil unless its server is one.
 	spare *spareServer
 }
@@ -368,7 +366,7 @@ func (c *cluster) transport(site int) http.RoundTripper {
 	return c.newTransport(func(string) string { return c.entries[site] })
 }
 
-func (*cluster) hangLimit() time.Duration { return maxHang }
+func (*cluster) hangLimit() time.Duration { return operatorDelay }
 
 func (c *cluster) setQuorum(present bool) { c.update(func() { c.noQuorum = !present }) }
 

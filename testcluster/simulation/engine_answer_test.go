@@ -3,11 +3,11 @@
 package simulation
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
 	"strings"
-	"time"
 )
 
 // response writes the answer to one request that runs the model.
@@ -25,23 +25,34 @@ type response struct {
 	garbled bool
 }
 
-// generate serves a request that runs the model. size is that of its body.
-func (e *engine) generate(w http.ResponseWriter, r *http.Request, request *engineRequest, size int) {
+// generate serves a request that runs the model.
+func (e *engine) generate(w http.ResponseWriter, r *http.Request, request *engineRequest) {
 	ctx := r.Context()
-	q := &sequence{job: job{model: baseModel, tokens: max(1, request.MaxTokens)}, id: noJob, size: size}
+	prompt := request.text()
+	q := &sequence{
+		job:          job{model: baseModel, tokens: max(1, request.MaxTokens), priority: request.Priority},
+		id:           noJob,
+		promptTokens: len(prompt) / bytesPerToken,
+	}
 	res := &response{ResponseWriter: w, engine: e, path: r.URL.Path, request: request, sequence: q}
-	_, rest, _ := strings.Cut(request.text(), "job ")
-	if _, err := fmt.Sscanf(rest, "%d", &q.id); err == nil {
-		if request.MaxTokens == 1 {
-			// A gate warms the prompt cache or checks a continuation, which takes no seat.
-			e.awaitProgress(ctx)
-			res.end = 1
-			res.writeWhole()
-			return
-		}
-		q.job = e.run.jobs[q.id]
+
+	var id int
+	_, rest, _ := strings.Cut(prompt, "job ")
+	_, err := fmt.Sscanf(rest, "%d", &id)
+	switch {
+	case err != nil: // a canary
+	case request.MaxTokens == 1: // a gate warms the cache or checks a prompt, which costs as much to read
+		j := e.run.jobs[id]
+		q.model = j.model
+		q.prefix = prefixOf(id, j)
+		q.blocks = j.blocks
+		q.compiles = j.compiles
+	default:
+		q.id = id
+		q.job = e.run.jobs[id]
+		q.prefix = prefixOf(id, q.job)
 		res.first = strings.Count(rest, " w")
-		e.run.arrived(e, q.id)
+		e.run.arrived(e, id)
 	}
 	res.end = q.tokens
 
@@ -57,16 +68,16 @@ func (e *engine) generate(w http.ResponseWriter, r *http.Request, request *engin
 	e.change(func() { wrong = e.defect.kind })
 	switch {
 	case wrong == serverErrors:
-		e.run.spoil(q.id, e.name)
+		res.spoil()
 		w.WriteHeader(http.StatusInternalServerError)
 		fmt.Fprint(w, `{"error":{"message":"CUDA error","type":"InternalServerError","code":500}}`)
 		return
 	case res.path == embeddingsPath: // the other defects concern text
 	case wrong == emptyAnswers:
-		e.run.spoil(q.id, e.name)
+		res.spoil()
 		res.end = res.first
 	case wrong == repeatedToken:
-		e.run.spoil(q.id, e.name)
+		res.spoil()
 		res.garbled = true
 	}
 
@@ -96,16 +107,20 @@ func (r *response) text(from, to int) string {
 	return r.sequence.answer(from, to)
 }
 
+// record changes what the servers have seen of the request, unless no client has sent it.
+func (r *response) record(change func(*delivery)) {
+	if run, id := r.engine.run, r.sequence.id; id != noJob {
+		run.change(func() { change(&run.results[id].delivery) })
+	}
+}
+
+// spoil records that the request gets an error or a wrong answer.
+func (r *response) spoil() { r.record(func(d *delivery) { d.spoiled = true }) }
+
 func (r *response) noteOutput() {
-	e := r.engine
-	var silence time.Duration
-	e.change(func() {
-		silence = min(time.Since(e.outputAt), time.Since(r.sequence.arrived))
-		r.sequence.outputAt = time.Now()
-		e.outputAt = time.Now()
-		e.largestAnswered = max(e.largestAnswered, r.sequence.size)
-	})
-	e.run.change(func() { e.run.longestSilence = max(e.run.longestSilence, silence) })
+	var version string
+	r.engine.change(func() { version = r.engine.version })
+	r.record(func(d *delivery) { d.version = cmp.Or(d.version, version) })
 }
 
 // promptTokens is exact only for a gate's own requests, because counting is slow.

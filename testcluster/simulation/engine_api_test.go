@@ -9,10 +9,8 @@ import (
 	"net/http"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
-	"time"
 )
 
 // engineRequest has the fields of vLLM's API that clients and gates use.
@@ -23,6 +21,7 @@ type engineRequest struct {
 	Prompt    json.RawMessage
 	Tokens    []int
 	Stream    bool
+	Priority  int
 	MaxTokens int  `json:"max_tokens"`
 	Continues bool `json:"continue_final_message"`
 	Options   struct {
@@ -53,7 +52,7 @@ func (q *engineRequest) text() (text string) {
 	return q.Input + text + "<assistant>"
 }
 
-// vocabulary numbers the tokens in the order of their first use.
+// vocabulary numbers the tokens in the order of their first use in a run.
 var vocabulary struct {
 	sync.Mutex
 	tokens []string
@@ -107,6 +106,7 @@ var modelPaths = map[serverKind][]string{
 	chatServer:   {chatPath, completionsPath, responsesPath, embeddingsPath},
 	serialServer: {embeddingsPath},
 	speechServer: {speechPath},
+	ownServer:    {embeddingsPath},
 }
 
 func (e *engine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -125,14 +125,18 @@ func (e *engine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		q.Continues = q.Messages[last].Role == "assistant"
 	}
 	if slices.Contains(modelPaths[kind], r.URL.Path) {
-		e.generate(w, r, &q, len(body))
+		e.generate(w, r, &q)
+		return
+	}
+	if strings.HasPrefix(r.URL.Path, jobsPath) {
+		e.serveJob(w, r)
 		return
 	}
 
 	if r.Method == http.MethodPost {
 		e.run.note(logLine, "%s gets %s", e.name, r.URL.Path)
 	}
-	e.awaitFrontEndFor(r)
+	e.awaitFrontEnd(r.Context())
 	if kind == serialServer {
 		e.awaitBacklog(r.Context())
 	}
@@ -141,8 +145,8 @@ func (e *engine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		const adapters = `{"id":"a","parent":%[1]q},{"id":"b","parent":%[1]q}`
 		fmt.Fprintf(w, `{"data":[{"id":%[1]q,"max_model_len":100000},`+adapters+`]}`, baseModel)
 	case kind == chatServer && r.URL.Path == "/api/chat": // gates use it only to render prompts
-		e.change(func() { e.asked = time.Now() })
 		_ = json.NewEncoder(w).Encode(map[string]any{"_debug_info": map[string]string{"rendered_template": q.text()}})
+	case kind == ownServer && r.URL.Path == "/health":
 	case kind == vllmServer:
 		e.serveVLLM(w, r.URL.Path, &q)
 	default:
@@ -150,23 +154,11 @@ func (e *engine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// jobHeader names a client's job. Gates copy it to their own requests for that job.
+// jobHeader names a client's job.
 const jobHeader = "X-Job"
-
-// awaitFrontEndFor is awaitFrontEnd for a request that does not run the model.
-func (e *engine) awaitFrontEndFor(r *http.Request) {
-	if id, err := strconv.Atoi(r.Header.Get(jobHeader)); err == nil && r.Method == http.MethodPost {
-		e.run.change(func() { e.run.results[id].blockedChecks++ })
-		defer e.run.change(func() { e.run.results[id].blockedChecks-- })
-	}
-	e.awaitFrontEnd(r.Context())
-}
 
 // serveVLLM serves the paths that only vLLM has.
 func (e *engine) serveVLLM(w http.ResponseWriter, path string, q *engineRequest) {
-	if strings.HasSuffix(path, "tokenize") {
-		e.change(func() { e.asked = time.Now() })
-	}
 	switch path {
 	case "/health":
 	case "/metrics":

@@ -21,12 +21,8 @@ type stall struct {
 	began time.Time
 	// hung is set for each rank that never makes another step.
 	hung [maxRanks]bool
-	// met is set once a hung rank has had a request.
-	met bool
-	// heldFor is for how long it has held any request.
-	heldFor time.Duration
-	// longPrompt is set while the current step reads one.
-	longPrompt bool
+	// inStep is set while the current step reads a long prompt, compiles a kernel or runs a job.
+	inStep bool
 	// frontEnd is not nil while the server responds to nothing. It is closed when that ends.
 	frontEnd chan struct{}
 	// cause is the request that the server is busy with, or nil if it hangs.
@@ -35,9 +31,6 @@ type stall struct {
 
 // hangs reports whether only a restart ends the stall.
 func (st *stall) hangs() bool { return !st.began.IsZero() && st.cause == nil }
-
-// holds reports whether the stall keeps a request from getting output.
-func (st *stall) holds(q *sequence) bool { return st.cause != nil || st.hung[q.rank] }
 
 // defect is what is wrong with the answers of a server.
 type defect struct {
@@ -56,7 +49,6 @@ func (e *engine) hang(kind string) {
 	for rank := range ranks {
 		e.stall.hung[rank] = kind != hangRank || rank == ranks-1
 	}
-	e.stall.met = slices.ContainsFunc(e.requests, e.stall.holds)
 	if kind == freeze {
 		e.stall.frontEnd = make(chan struct{})
 	}
@@ -76,7 +68,7 @@ func (e *engine) endStall() {
 func (e *engine) blockFrontEnd(q *sequence) {
 	exited := e.process()
 	e.change(func() { e.stall = stall{began: time.Now(), cause: q, frontEnd: make(chan struct{})} })
-	e.run.note(-1, "job %d blocks the front end of %s", q.id, e.name)
+	e.run.note(noJob, "job %d blocks the front end of %s", q.id, e.name)
 	e.run.tasks.Go(func() {
 		_ = retry.SleepOrWake(e.run.ctx, q.parsing, exited)
 		e.change(func() {
@@ -111,17 +103,6 @@ func (e *engine) awaitBacklog(ctx context.Context) {
 	e.change(func() { backlog = slices.Clone(e.requests) })
 	for _, q := range backlog {
 		await(ctx, q.ended)
-	}
-}
-
-// awaitProgress waits until the server has no stall.
-func (e *engine) awaitProgress(ctx context.Context) {
-	err := retry.Poll(ctx, sampleInterval, func() (moves bool) {
-		e.change(func() { moves = e.stall.began.IsZero() })
-		return moves
-	})
-	if err != nil {
-		panic(http.ErrAbortHandler)
 	}
 }
 

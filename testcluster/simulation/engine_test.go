@@ -18,7 +18,7 @@ import (
 const (
 	// fuse is how long a fatal request runs before its server crashes.
 	fuse = 300 * ms
-	// promptSteps is how many steps a conversation's prompt takes unless it is cached.
+	// promptSteps is how many steps a prefix takes unless it is cached.
 	promptSteps = 4
 	// maxRanks is the most data-parallel engines in a server.
 	maxRanks = 4
@@ -45,44 +45,31 @@ type engine struct {
 	requests []*sequence
 	waiting  []*sequence
 	running  []*sequence
-	// unflushed have ended at endedAt. The HTTP server has yet to write the ends of their responses then.
-	unflushed []*sequence
-	endedAt   time.Time
-	// queuedFor is for how long it has been full and had a queue.
-	queuedFor time.Duration
 	// lastRank got the latest request.
 	lastRank int
-	// busySince is when each rank last got a client's request while it had none.
-	busySince [maxRanks]time.Time
 	// counters are the current ones, and gauges their history, of which the server shows an old
 	// entry.
 	counters [maxRanks]counters
 	gauges   []gauges
-	cached   map[int]bool
+	// cached is the prompt cache of vLLM, and slots that of a chat server.
+	cached map[prefix]bool
+	slots  []prefix
+	// compiled is set once it has compiled the kernel that some jobs need. That survives a restart.
+	compiled bool
+	// finishedJobs has an entry for each background job of the process.
+	finishedJobs map[int]bool
 	// since is when it last became able to serve.
 	since time.Time
 	// backAt is when its latest restart ends.
 	backAt time.Time
-	// asked is when a gate last had it render or read a prompt.
-	asked time.Time
 	// computedAt is when it last finished a step for a client.
 	computedAt time.Time
-	// outputAt is when it last sent a part of an answer.
-	outputAt time.Time
-	// largestAnswered is the size of the largest request that the process has answered.
-	largestAnswered int
-	stall           stall
-	defect          defect
+	stall      stall
+	defect     defect
 	// unreachable is set while its host is lost.
 	unreachable bool
 	// draining is set while it is to get no new requests.
 	draining bool
-	// yielding is set while it is a spare that must leave its GPU to another group.
-	yielding bool
-	// drainBegan is when its last drain began.
-	drainBegan time.Time
-	// gpuWanted is set if its drain began because another group had lost a server.
-	gpuWanted bool
 	// vacated is set while it is a spare that must not run.
 	vacated bool
 	version string
@@ -107,27 +94,21 @@ type sequence struct {
 	job
 	id   int
 	rank int
-	// size is that of the request's body.
-	size int
+	// slot is its seat in a chat server.
+	slot int
+	// promptTokens is the length of its prompt, which begins with prefix.
+	promptTokens int
+	prefix       prefix
+	// queued is set once the scheduler has seen it, and has had no seat for it.
+	queued bool
 	// left is the number of tokens that it still needs.
 	left int
 	// unread is the number of steps until its first token.
 	unread int
-	// computed is the time that its steps have taken. It is lost with the server, unless it is streamed.
-	computed time.Duration
 	// progress receives a value for each token.
 	progress chan struct{}
 	// ended is closed when the request has left the server.
-	ended   chan struct{}
-	arrived time.Time
-	// busySince is that of its rank when it arrived.
-	busySince time.Time
-	// outputAt is when the server last sent a part of its answer, or zero.
-	outputAt time.Time
-	// revealsSeats is set if it found the server full before gates could know its number of seats.
-	revealsSeats bool
-	// disturbed is set once the server has given gates a reason to send it elsewhere.
-	disturbed bool
+	ended chan struct{}
 }
 
 func newEngine(r *run, index int) *engine {
@@ -167,8 +148,9 @@ func (e *engine) start(address string) {
 	e.since = time.Now()
 	e.counters = [maxRanks]counters{}
 	e.gauges = []gauges{{}}
-	e.cached = map[int]bool{0: true}
-	e.largestAnswered = 0
+	e.cached = map[prefix]bool{}
+	e.slots = make([]prefix, e.run.engine.seats)
+	e.finishedJobs = map[int]bool{}
 	e.run.tasks.Go(func() { _ = server.Serve(l) })
 }
 
@@ -181,22 +163,6 @@ func (e *engine) stop() bool {
 	}
 	_ = e.http.Close()
 	e.http = nil
-	if time.Now().Equal(e.endedAt) {
-		for _, q := range e.unflushed {
-			e.noteDisturbance(q)
-		}
-	}
-	for _, q := range e.requests {
-		e.noteDisturbance(q)
-		if q.id != noJob {
-			e.run.change(func() { e.run.results[q.id].delivery.lostServers++ })
-		}
-	}
-	for _, q := range e.running {
-		if q.id != noJob && !q.stream {
-			e.run.change(func() { e.run.results[q.id].unavoidable += q.computed })
-		}
-	}
 	e.requests = nil
 	e.waiting = nil
 	e.running = nil
@@ -225,9 +191,10 @@ func (e *engine) restart(after time.Duration) {
 }
 
 func (e *engine) startAfter(loading time.Duration) {
+	e.run.count(restartTime, loading.Seconds())
 	e.change(func() { e.backAt = time.Now().Add(loading) })
 	if retry.Sleep(e.run.ctx, loading) == nil {
-		e.run.note(-1, "%s is back", e.name)
+		e.run.note(noJob, "%s is back", e.name)
 		e.start(e.address.String())
 	}
 }
@@ -272,56 +239,70 @@ func (e *engine) schedule() (takes time.Duration, busy bool) {
 	slices.SortStableFunc(e.waiting, func(a, b *sequence) int { return a.priority - b.priority })
 	e.waiting = slices.DeleteFunc(e.waiting, func(q *sequence) bool {
 		if taken[q.rank] >= seatsPerRank || e.stall.hung[q.rank] || !e.admissible(q.model, q.rank) {
+			q.queued = true
 			return false
 		}
 		taken[q.rank]++
-		takes += q.blocks
-		e.admit(q)
+		takes += e.admit(q)
 		return true
 	})
-	e.publish()
-	return takes, slices.ContainsFunc(e.running, func(q *sequence) bool { return !e.stall.hung[q.rank] })
+
+	busy = slices.ContainsFunc(e.running, func(q *sequence) bool { return !e.stall.hung[q.rank] })
+	if !busy {
+		e.publish() // the last requests may have been canceled
+	}
+	return takes, busy
 }
 
-// admit gives a request a seat. It needs mu.
-func (e *engine) admit(q *sequence) {
+// admit gives a request a seat, and returns by how much it lengthens the step. It needs mu.
+func (e *engine) admit(q *sequence) (blocks time.Duration) {
+	hit := e.useCache(q)
 	e.running = append(e.running, q)
 	e.counters[q.rank].admitted++
 	if q.id != noJob {
-		e.noteSeat(q)
-		e.run.started(q.id, e.name)
+		e.run.note(q.id, "starts on %s", e.name)
 	}
-	if !e.cached[q.conversation] {
+
+	read := q.promptTokens
+	if hit {
+		read -= q.prefix.tokens
+	} else {
+		blocks = q.blocks
+	}
+	if !hit && q.prefix.tokens > 0 {
 		q.unread = promptSteps
-		e.cached[q.conversation] = true
 	}
-	if q.blocks > 0 {
-		e.stall = stall{began: time.Now(), cause: q, longPrompt: true}
+	e.run.count(promptTokens, float64(read))
+	if slices.ContainsFunc(e.requests, func(other *sequence) bool { return other.id != noJob }) {
+		e.run.count(busyPromptTokens, float64(read))
+	}
+
+	if !e.compiled {
+		blocks += q.compiles
+	}
+	if blocks > 0 {
+		e.stall = stall{began: time.Now(), cause: q, inStep: true}
 	}
 	if q.fatal {
-		e.run.tasks.Go(func() {
-			if retry.Sleep(e.run.ctx, fuse) == nil && e.stop() {
-				e.run.note(-1, "%s crashes with job %d", e.name, q.id)
-				e.run.noteCrash(q.id)
-				e.startAfter(e.run.engine.restart)
-			}
-		})
+		e.run.tasks.Go(func() { e.crashWith(q.id) })
 	}
+	return blocks
 }
 
-// beginDrain needs mu. A drain may be over before the next sample, so it notes its requests itself.
-func (e *engine) beginDrain() {
-	e.draining = true
-	e.drainBegan = time.Now()
-	for _, q := range e.requests {
-		e.noteDisturbance(q)
+// crashWith crashes the server a moment after a fatal job has started, and returns when it is back.
+func (e *engine) crashWith(id int) {
+	if retry.Sleep(e.run.ctx, fuse) == nil && e.stop() {
+		e.run.note(noJob, "%s crashes with job %d", e.name, id)
+		e.run.checkCrash(id)
+		e.startAfter(e.run.engine.restart)
 	}
 }
 
 func (e *engine) finishStep() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if e.stall.longPrompt {
+	if e.stall.inStep {
+		e.compiled = e.compiled || e.stall.cause.compiles > 0
 		e.endStall()
 	}
 	for rank, running := range countByRank(e.running) {
@@ -343,16 +324,13 @@ func (e *engine) advance(q *sequence) {
 	if q.id != noJob {
 		e.computedAt = time.Now()
 	}
-	q.computed += e.run.engine.step
 	q.unread--
 	if q.unread >= 0 || q.fatal {
 		return
 	}
 	q.left--
 	q.progress <- struct{}{}
-	if q.id != noJob {
-		e.run.produced()
-	}
+	e.run.count(tokensGenerated, 1)
 	if q.left == 0 {
 		e.counters[q.rank].finished++
 	}
@@ -365,10 +343,11 @@ func countByRank(sequences []*sequence) (counts [maxRanks]int) {
 	return counts
 }
 
-// publish updates the gauges. Those of a hung rank stay as they were. It needs mu.
+// publish updates the gauges. Like vLLM and SGLang, the server does so only after a step, with the
+// requests that its scheduler had seen before. Those of a hung rank stay as they were. It needs mu.
 func (e *engine) publish() {
 	running := countByRank(e.running)
-	waiting := countByRank(e.waiting)
+	waiting := countByRank(slices.DeleteFunc(slices.Clone(e.waiting), func(q *sequence) bool { return !q.queued }))
 	for rank := range e.counters {
 		if !e.stall.hung[rank] {
 			e.counters[rank].running = running[rank]
@@ -410,24 +389,12 @@ func (e *engine) receive(q *sequence) {
 	e.lastRank = q.rank
 
 	if q.id == noJob {
-		e.run.note(logLine, "engine %d of %s gets a canary of %d tokens", q.rank, e.name, q.tokens)
+		e.run.note(logLine, "engine %d of %s gets a request of ours: %d tokens after %d",
+			q.rank, e.name, q.tokens, q.promptTokens)
 	}
 
-	q.arrived = time.Now()
-	occupiesRank := func(other *sequence) bool {
-		showsProgress := e.run.engine.kind != chatServer || other.stream || other.vector
-		return other.rank == q.rank && other.id != noJob && showsProgress
-	}
-	if !slices.ContainsFunc(e.requests, occupiesRank) {
-		e.busySince[q.rank] = q.arrived
-	}
-	q.busySince = e.busySince[q.rank]
-	q.revealsSeats = !e.hasSeat(baseModel) && !e.run.seatsKnown()
 	q.ended = make(chan struct{})
 	e.requests = append(e.requests, q)
-	if e.stall.hung[q.rank] {
-		e.stall.met = true
-	}
 }
 
 // submit passes a request that needs so many tokens to the scheduler.
@@ -447,7 +414,6 @@ func (e *engine) submit(q *sequence, tokens int) {
 func (e *engine) remove(q *sequence) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.noteDisturbance(q)
 	is := func(other *sequence) bool { return other == q }
 	e.requests = slices.DeleteFunc(e.requests, is)
 	e.waiting = slices.DeleteFunc(e.waiting, is)
@@ -455,39 +421,10 @@ func (e *engine) remove(q *sequence) {
 	close(q.ended)
 	if q.id != noJob && q.left == 0 {
 		e.run.change(func() { e.run.results[q.id].delivery.finished = true })
-		e.noteUnflushed(q)
 	}
 	if q.id != noJob && q.left > 0 {
 		e.run.note(q.id, "leaves %s with %d tokens to go", e.name, q.left)
-		e.noteEvictedToolCall(q)
-		e.noteLostQueueRace(q)
 	}
-}
-
-// works reports whether the server gives right answers to requests that gates may send it. It needs
-// mu.
-func (e *engine) works() bool {
-	return e.http != nil && e.stall.began.IsZero() && e.defect.kind == "" && !e.unreachable && !e.draining
-}
-
-// serves reports whether the server has worked for long enough that health checks know it. It needs
-// mu.
-func (e *engine) serves() bool { return e.works() && time.Since(e.since) > 2*s }
-
-// hasSeat reports whether the next step would start one more request for a model. It needs mu.
-func (e *engine) hasSeat(model string) bool {
-	taken := len(e.running)
-	for _, q := range e.waiting {
-		if e.admissible(q.model, q.rank) || e.run.engine.hardLimit() {
-			taken++
-		}
-	}
-	for rank := range e.run.engine.rankCount() {
-		if e.admissible(model, rank) {
-			return taken < e.seats
-		}
-	}
-	return false
 }
 
 func must(err error) {

@@ -13,6 +13,7 @@ import (
 	"github.com/hastate/hastate/instance/evidence"
 	"github.com/hastate/hastate/internal/health/usable"
 	"github.com/hastate/hastate/internal/health/watchdog"
+	"github.com/hastate/hastate/internal/process/child"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -27,6 +28,11 @@ func (n *node) superviseServer() {
 		Canary: instance.Canary{Blind: n.engine.kind != vllmServer},
 		Work:   n.work,
 		Logger: n.logger(n.name),
+	}
+	if n.engine.kind == ownServer {
+		cfg.Target += "/health"
+		cfg.Canary.Path = embeddingsPath
+		cfg.Canary.Body = `{"input":"a"}`
 	}
 	server, err := instance.Open(cfg)
 	must(err)
@@ -84,8 +90,29 @@ func (n *node) handleStatus(status instance.Status, dog *watchdog.Watchdog) {
 		}
 	}
 	if why != "" {
-		n.kill(n.engines[n.server], why)
+		n.kill(why)
 	}
+}
+
+// kill restarts the node's server, with the pause of a crash loop if it has done so too often.
+func (n *node) kill(why string) {
+	e := n.engines[n.server]
+	n.checkKill(e, why)
+	if !e.stop() {
+		return
+	}
+	n.note(noJob, "%s is killed: %s", e.name, why)
+
+	n.state.Lock()
+	n.kills++
+	crashLoops := n.kills >= child.DefaultCrashes
+	n.state.Unlock()
+
+	loading := n.engine.restart
+	if crashLoops {
+		loading += child.DefaultWindow
+	}
+	n.tasks.Go(func() { e.startAfter(loading) })
 }
 
 func failed(status instance.Status) bool {

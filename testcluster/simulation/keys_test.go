@@ -83,14 +83,3 @@ func (r *run) atLimit(id int, sent time.Duration) bool {
 	overlaps := func(other *result) bool { return other.pending || other.lastEnded >= sent }
 	return limit > 0 && !admitted && r.countSiblings(id, overlaps) >= limit
 }
-
-// checkLimit is called when a job reaches a server.
-func (r *run) checkLimit(id int) {
-	limit := r.limits[r.clientOf(id).key].concurrent
-	var pending bool
-	r.change(func() { pending = r.results[id].pending })
-	admitted := func(other *result) bool { return other.pending && other.delivery.reached && !other.delivery.finished }
-	if limit > 0 && pending && r.countSiblings(id, admitted) >= limit {
-		r.observe("a key exceeded its limit", id, "it already runs %d requests", limit)
-	}
-}

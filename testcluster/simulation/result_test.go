@@ -10,41 +10,16 @@ import (
 // result is what became of a job. A job that failed is sent once more, later.
 type result struct {
 	calls []call
-	// runs counts how often a server began to work on it.
-	runs int
+	// sent is when its client first sent it.
+	sent time.Duration
 	// pending is set while a client waits for it.
 	pending bool
 	// lastEnded is when a client last stopped waiting for it.
 	lastEnded time.Duration
-	// disturbed counts its visits to servers that failed, stalled or drained meanwhile.
-	disturbed int
-	// seatedAt is when it got its last two seats, the earlier first.
-	seatedAt [2]time.Time
-	// leftLongQueue is when its continuation got a seat after a long wait in a server's queue.
-	leftLongQueue time.Time
-	// queueRaces counts the times that another server started it at about the same moment.
-	queueRaces int
-	// evictedAt is when a spare that it blocked last had to give up its GPU.
-	evictedAt time.Time
-	// metFullPool is set if it has waited at a gate while all seats were taken.
-	metFullPool bool
 	// crashed counts the servers that it has brought down.
 	crashed int
-	// crashedUnseen counts those that may have been back before its link, so that its gate saw no crash.
-	crashedUnseen int
-	// unavoidable is how long it has waited for a reason that no gate can remove.
-	unavoidable time.Duration
 	// delivery is that of the latest call.
 	delivery delivery
-	// blockedChecks counts the gates' requests about its prompt that wait for a blocked front end.
-	blockedChecks int
-	// keptUntil is until when gates may keep it from the last server that works.
-	keptUntil time.Time
-	// neglected is the current wait beside a free seat, and stuck the part of it on a server that
-	// does not work.
-	neglected, stuck time.Duration
-	// longest and longestStuck are the records of those.
-	longest, longestStuck time.Duration
 }
 
 // delivery is what the servers saw of a call.
@@ -55,8 +30,8 @@ type delivery struct {
 	spoiled bool
 	// finished is set once a server has sent all of its answer.
 	finished bool
-	// lostServers counts the servers that exited while they had it.
-	lostServers int
+	// version is the model version that its first output came from.
+	version string
 }
 
 // call is one request of a client, with the retries of its SDK.
@@ -66,13 +41,10 @@ type call struct {
 	// firstToken is when the first output came, which is all of it unless the job is streamed.
 	firstToken time.Duration
 	lastToken  time.Duration
-	ended      time.Duration
 	// longestPause is the longest time between two tokens.
 	longestPause time.Duration
 	text         string
 	err          error
-	// servable is set if a healthy server could be reached when it ended.
-	servable bool
 }
 
 func (c *call) receive(text string, now time.Duration) {
@@ -90,11 +62,38 @@ func (c *call) failed() bool {
 	return c.err != nil && !errors.Is(c.err, errCanceled) && !errors.Is(c.err, errTimedOut)
 }
 
-// last returns the job's last call.
-func (r *result) last() *call { return &r.calls[len(r.calls)-1] }
+// disappoints reports whether the call failed, timed out or gave a wrong answer to j.
+func (c *call) disappoints(j job) bool {
+	if c.err != nil {
+		return !errors.Is(c.err, errCanceled)
+	}
+	return c.text != j.answer(0, j.tokens)
+}
 
-// failedWithoutOutput reports whether the job's first call has failed before its first token.
-func (r *result) failedWithoutOutput() bool { return r.calls[0].failed() && r.calls[0].text == "" }
+// timeToFirstToken is the whole wait, if no token ever came.
+func (r *result) timeToFirstToken() time.Duration {
+	for _, c := range r.calls {
+		if c.text != "" {
+			return c.firstToken - r.sent
+		}
+	}
+	return r.lastEnded - r.sent
+}
 
-// answered reports whether the job got its answer in the end.
-func (r *result) answered() bool { return r.last().err == nil && !r.last().spoiled }
+// longestPause includes the time from a broken stream to its repetition, and from the last token to
+// the end. hadOutput is false if no token ever came.
+func (r *result) longestPause() (longest time.Duration, hadOutput bool) {
+	var lastToken time.Duration
+	for _, c := range r.calls {
+		if c.text == "" {
+			continue
+		}
+		if hadOutput {
+			longest = max(longest, c.firstToken-lastToken)
+		}
+		longest = max(longest, c.longestPause)
+		lastToken = c.lastToken
+		hadOutput = true
+	}
+	return max(longest, r.lastEnded-lastToken), hadOutput
+}

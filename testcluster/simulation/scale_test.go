@@ -35,7 +35,7 @@ func largePool(servers, turns int) *scenario {
 
 func TestLargePool_FirstTokensAreAsFastAsInASmallOne(t *testing.T) {
 	p99 := func(servers int) time.Duration {
-		r := throughGates(t, largePool(servers, exhaustive.Pick(4, 6)), 0)
+		r := throughGates(t, largePool(servers, exhaustive.Pick(4, 6)))
 		var waits []time.Duration
 		for id, result := range r.results {
 			if c := result.calls[0]; c.err != nil {

@@ -8,8 +8,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-
-	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 const (
@@ -21,6 +19,10 @@ const (
 
 // scenario is all that a seed decides. Its times count from the start of the clients.
 type scenario struct {
+	seed      uint64
+	situation situation
+	// turn grows by one with each seed of the same situation.
+	turn uint64
 	// hosts has the host of each server.
 	hosts  []int
 	engine engineSpec
@@ -32,8 +34,8 @@ type scenario struct {
 	// incurable is set if a wrong server is still wrong after a restart.
 	incurable bool
 	spares    sparePlan
-	// startSpread is how much later than planned a client may start.
-	startSpread time.Duration
+	// phase is how much longer than usual the servers run before the clients start.
+	phase time.Duration
 	// limits has those of each key that has any.
 	limits map[string]keyLimits
 }
@@ -43,22 +45,30 @@ type serverKind int
 
 const (
 	vllmServer serverKind = iota
-	// chatServer is like Ollama.
+	// chatServer is like Ollama: each seat has its own prompt cache.
 	chatServer
 	// serialServer embeds in its event loop, so even a health probe waits for all earlier requests.
 	serialServer
 	// speechServer transcribes, and accepts no canary.
 	speechServer
+	// ownServer is a program that its user has written, with background jobs and a canary of its own.
+	ownServer
 )
 
-func (k serverKind) String() string { return [...]string{"vLLM", "chat", "serial", "speech"}[k] }
+func (k serverKind) String() string {
+	return [...]string{"vLLM", "chat", "serial", "speech", "own"}[k]
+}
 
 // preset returns the name of the preset that "hactl init" would be given.
 func (k serverKind) preset() string {
-	if k == vllmServer {
+	switch k {
+	case vllmServer:
 		return "vllm"
+	case ownServer:
+		return "http"
+	default:
+		return "openai"
 	}
-	return "openai"
 }
 
 type engineSpec struct {
@@ -118,8 +128,14 @@ type job struct {
 	stream, vector   bool
 	// conversation numbers the long prompt that it shares with other jobs, or is 0.
 	conversation int
-	// blocks is how long its prompt stops the engine.
+	// longPrompt is set if its prompt is a large document.
+	longPrompt bool
+	// blocks is how long it stops the engine, unless its prompt is cached.
 	blocks time.Duration
+	// compiles is how long it stops an engine that has not yet compiled its kernel.
+	compiles time.Duration
+	// background is set if the server responds at once, and the client polls for the result.
+	background bool
 	// parsing is how long it blocks the server's front end.
 	parsing time.Duration
 	// waitsForIO is set if that uses no CPU, as when the server downloads an image.
@@ -133,9 +149,6 @@ type job struct {
 	// cancelAfter is when its client loses interest in it, or 0.
 	cancelAfter time.Duration
 }
-
-// stalls reports whether the job stops every server that gets it for a while.
-func (j job) stalls() bool { return j.blocks > 0 || j.parsing > 0 }
 
 // answer is the part of the job's right answer from one token to another.
 func (j job) answer(from, to int) string {
@@ -159,6 +172,8 @@ const (
 	hangRank = "has one hung engine of several"
 	freeze   = "is frozen"
 
+	slowReturn = "crashes, and comes back 20 times slower"
+
 	// These make a server wrong.
 	serverErrors  = "returns 500"
 	emptyAnswers  = "gives empty answers"
@@ -178,33 +193,25 @@ func pick[T any](d dice, choices ...T) T { return choices[d.IntN(len(choices))] 
 
 func draw(seed uint64) *scenario {
 	d := dice{rand.New(rand.NewPCG(seed, 0))}
+	all := round()
+	rounds, position := seed/uint64(len(all)), seed%uint64(len(all))
 	sc := &scenario{
-		hosts: pick(d, []int{0, 1}, []int{0, 1}, []int{0, 1, 2}, []int{0, 0, 1, 1}),
-		engine: engineSpec{
-			seats: pick(d, 4, 16, 32, 256), declared: d.chance(15), step: pick(d, 100*ms, 250*ms),
-			lag: pick(d, 0, 0, 0, 3*s), restart: pick(d, 4*s, 15*s, 90*s),
-		},
-		sites:       []site{{member: pick(d, -1, 1)}},
-		startSpread: healthInterval,
+		seed:      seed,
+		situation: all[position],
+		turn:      rounds*uint64(all[position].weight) + position,
+		hosts:     []int{0, 1},
+		sites:     []site{{member: pick(d, -1, 1)}},
+		phase:     d.between(0, 10*s),
+	}
+	if d.chance(25) {
+		sc.hosts = pick(d, []int{0, 1, 2}, []int{0, 0, 1, 1})
 	}
 	for range 2 {
 		sc.sites = append(sc.sites, site{delay: pick(d, ms, 10*ms, 75*ms, 175*ms, 225*ms)})
 	}
-	sc.drawClients(d)
-	switch roll := d.IntN(100); {
-	case roll < 30:
-		sc.drawFault(d)
-	case roll < 60:
-		sc.drawHealthCase(d)
-	}
-	sc.engine.container = d.chance(25)
-	switch d.IntN(8) {
-	case 0:
-		sc.engine.earlyEvent = true
-	case 1:
-		sc.engine.responses = true
-	}
-	if d.chance(25) {
+	sc.drawSituation(d, sc.situation, fault{server: d.IntN(len(sc.hosts)), at: d.between(2*s, 10*s)})
+
+	if len(sc.faults) > 0 && d.chance(25) {
 		sc.drawOutages(d)
 	}
 	if d.chance(25) {
@@ -214,6 +221,33 @@ func draw(seed uint64) *scenario {
 		sc.drawLimits(d)
 	}
 	return sc
+}
+
+// drawSituation chooses the servers for a situation, and adds its clients and faults.
+func (sc *scenario) drawSituation(d dice, of situation, f fault) {
+	sc.engine = engineSpec{
+		kind:      pick(d, of.kinds...),
+		container: d.chance(25),
+		seats:     pick(d, 4, 16, 32, 256),
+		declared:  d.chance(15),
+		step:      d.between(100*ms, 250*ms),
+		lag:       pick(d, 0, 0, 0, 3*s),
+		restart:   pick(d, 4*s, 15*s, 90*s),
+	}
+	switch sc.engine.kind {
+	case chatServer:
+		sc.engine.seats = pick(d, 1, 4)
+	case serialServer:
+		sc.engine.seats = 1
+	default:
+	}
+	switch d.IntN(8) {
+	case 0:
+		sc.engine.earlyEvent = true
+	case 1:
+		sc.engine.responses = true
+	}
+	of.draw(sc, d, f)
 }
 
 // add appends a client with n jobs like j. Their lengths vary, up to twice that of j.
@@ -241,6 +275,13 @@ func (sc *scenario) addSingle(d dice, name string, at time.Duration, j job) {
 	sc.add(d, client{name: name, key: first.key, site: first.site, start: at, concurrency: 1}, 1, j)
 }
 
+// addSteady appends a light client that sends jobs like j until a time.
+func (sc *scenario) addSteady(d dice, until time.Duration, j job) {
+	c := client{name: "steady requests", key: "alice", site: d.IntN(len(sc.sites)), concurrency: 8, interval: 2 * s}
+	sc.add(d, c, int(until/c.interval), j)
+}
+
+// drawClients adds ordinary traffic.
 func (sc *scenario) drawClients(d dice) {
 	key, where, alone := "alice", d.IntN(len(sc.sites)), d.chance(50)
 	capacity := min(sc.engine.seats*len(sc.hosts), 48)
@@ -254,7 +295,7 @@ func (sc *scenario) drawClients(d dice) {
 			c.name, c.concurrency, c.pause = "chats", pick(d, 1, 4, 8), d.between(0, s)
 			sc.add(d, c, 3*c.concurrency, job{tokens: 16, stream: true, conversation: d.IntN(2)})
 		case roll < 65:
-			c.name, c.concurrency = "batch", pick(d, capacity/2, capacity, 2*capacity)
+			c.name, c.concurrency = "batch", pick(d, (capacity+1)/2, capacity, 2*capacity)
 			sc.add(d, c, 3*c.concurrency, job{tokens: 24, priority: 10})
 			if d.chance(30) {
 				c.name, c.concurrency, c.start = "urgent chats", 1, c.start+3*s
@@ -275,65 +316,9 @@ func (sc *scenario) drawClients(d dice) {
 			c.name, c.concurrency = "essays", pick(d, 2, 8)
 			sc.add(d, c, c.concurrency, job{tokens: int(30 * s / sc.engine.step)})
 		default:
-			c.name, c.concurrency = "ten-minute requests", 2
-			sc.add(d, c, c.concurrency, job{tokens: int(400 * s / sc.engine.step)})
+			c.name, c.concurrency = "requests of up to ten minutes", 2
+			sc.add(d, c, c.concurrency, job{tokens: int(280 * s / sc.engine.step)})
 		}
-	}
-}
-
-func (sc *scenario) drawFault(d dice) {
-	f := fault{server: d.IntN(len(sc.hosts)), at: d.between(2*s, 10*s)}
-	plant := func(kind string, server int, after time.Duration) {
-		sc.faults = append(sc.faults, fault{kind, server, f.at + after, f.length})
-	}
-	switch d.IntN(12) {
-	case 0:
-		plant(crash, f.server, 0)
-	case 1: // an out-of-memory cascade
-		plant(crash, f.server, 0)
-		plant(crash, (f.server+1)%len(sc.hosts), d.between(300*ms, 3*s))
-	case 2: // requests are held while all servers start, and then lose one
-		f.at, sc.engine.restart = -s, 4*s
-		for server := range sc.hosts {
-			plant(crash, server, time.Duration(server)*100*ms)
-		}
-		plant(crash, 0, d.between(36*s, 45*s))
-	case 3:
-		plant(hangEngine, f.server, 0)
-	case 4: // a driver fault
-		for server, host := range sc.hosts {
-			if host == sc.hosts[0] {
-				plant(hangEngine, server, time.Duration(server)*s)
-			}
-		}
-	case 5:
-		f.length, sc.sites[0].member = 60*s, -1 // a client does not survive its own gate
-		plant(hangHost, f.server, 0)
-	case 6:
-		f.length = d.between(3*s, 8*s)
-		for server := range sc.hosts {
-			plant(slowSpell, server, 0)
-		}
-	case 7:
-		plant(reload, f.server, 0)
-	case 8:
-		sc.engine.restart = 4 * s
-		plant(rollout, 0, 0)
-	case 9:
-		f.length = d.between(5*s, 40*s)
-		plant(lostQuorum, f.server, 0)
-	case 10:
-		sc.addSingle(d, "a long prompt", f.at, job{tokens: 4, stream: d.chance(50), blocks: d.between(6*s, 20*s)})
-	default:
-		c := client{
-			name:        "fatal requests",
-			key:         "bob",
-			site:        d.IntN(len(sc.sites)),
-			start:       f.at,
-			concurrency: 1,
-			pause:       sc.engine.restart + 12*s,
-		}
-		sc.add(d, c, pick(d, 1, 2), job{tokens: 20, fatal: true, stream: d.chance(50)})
 	}
 }
 
@@ -364,13 +349,10 @@ func (sc *scenario) drawOutages(d dice) {
 	sc.sites[max(1, sc.clients[0].site)].outages = outages
 }
 
-// healthy reports whether no server or link is disturbed. A lost quorum disturbs neither. Another
-// group's loss moves streams off a spare.
-func (sc *scenario) healthy() bool {
-	return sc.spares.otherNeed <= pb.SpareNeed_SPARE_NEED_LOAD &&
-		!slices.ContainsFunc(sc.faults, func(f fault) bool { return f.kind != lostQuorum }) &&
-		!slices.ContainsFunc(sc.clients, func(c client) bool { return len(sc.sites[c.site].outages) > 0 }) &&
-		!slices.ContainsFunc(sc.jobs, func(j job) bool { return j.fatal || j.stalls() || j.toolCall > 0 })
+// networkFails reports whether a job's client ever loses its link, or any host is lost.
+func (sc *scenario) networkFails(id int) bool {
+	losesHost := func(f fault) bool { return f.kind == hangHost }
+	return len(sc.sites[sc.clientOf(id).site].outages) > 0 || slices.ContainsFunc(sc.faults, losesHost)
 }
 
 func (sc *scenario) clientOf(id int) client { return sc.clients[sc.jobs[id].client] }
@@ -380,6 +362,7 @@ func serverName(i int) string { return fmt.Sprintf("n%d", i+1) }
 func (sc *scenario) String() string {
 	e := sc.engine
 	lines := []string{
+		fmt.Sprintf("seed %d: %s", sc.seed, sc.situation.name),
 		fmt.Sprintf("servers on hosts %v with %d seats (declared: %v), %v a step, gauges %v late, %v to restart",
 			sc.hosts, e.seats, e.declared, e.step, e.lag, e.restart),
 		fmt.Sprintf("%v with %d engines each (in a container: %v, early events: %v, Responses: %v, incurable: %v)",

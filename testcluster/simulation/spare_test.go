@@ -6,10 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
-	"testing"
-	"testing/cryptotest"
 	"time"
 
 	"github.com/hastate/hastate/gate"
@@ -43,15 +40,17 @@ type sparePlan struct {
 	from, to  time.Duration
 }
 
-// drawWithSpares returns a scenario, and its twin without the spares.
-func drawWithSpares(seed uint64) (sc, twin *scenario) {
-	d := dice{rand.New(rand.NewPCG(seed, 1))}
-	sc = draw(seed)
-	for sc.jobs[len(sc.jobs)-1].fatal ||
-		!slices.Contains(modelPaths[sc.engine.kind], chatPath) ||
-		slices.ContainsFunc(sc.faults, func(f fault) bool { return f.kind == rollout }) {
-		sc = draw(d.Uint64())
+// drawSpares adds spares to another situation.
+func drawSpares(sc *scenario, d dice, f fault) {
+	// A fatal request would crash the spares too, and a rollout would stop them. Any seed may get outages.
+	unsuitable := func(other situation) bool {
+		isLLM := other.kinds[0] == vllmServer || other.kinds[0] == chatServer
+		return !isLLM || slices.Contains(
+			[]string{"a request that crashes servers", "a failed link", "a rollout"}, other.name)
 	}
+	others := slices.DeleteFunc(slices.Concat(healthySituations, faultySituations), unsuitable)
+	sc.drawSituation(d, pick(d, healthySituations[0], pick(d, others...)), f)
+
 	if d.chance(60) {
 		sc.hosts = sc.hosts[:1]
 	}
@@ -59,9 +58,8 @@ func drawWithSpares(seed uint64) (sc, twin *scenario) {
 	for i := range sc.faults {
 		sc.faults[i].server %= len(sc.hosts)
 	}
-	at := d.between(2*s, 10*s)
 	if len(sc.faults) == 0 && d.chance(70) {
-		sc.faults = []fault{{pick(d, crash, hangHost, hangHost), 0, at, pick(d, 20*s, 60*s, 120*s)}}
+		sc.faults = []fault{{pick(d, crash, hangHost, hangHost), 0, f.at, pick(d, 20*s, 60*s, 120*s)}}
 	}
 	if sc.engine.seats <= 16 && d.chance(40) {
 		c := client{name: "overload", key: "bob", concurrency: 2 * sc.engine.seats * len(sc.hosts)}
@@ -69,7 +67,6 @@ func drawWithSpares(seed uint64) (sc, twin *scenario) {
 	}
 	c := client{name: "steady chats", key: "alice", concurrency: 1, pause: 5 * s}
 	sc.add(d, c, 16, job{tokens: 12, stream: true})
-	twin = new(*sc)
 	need := pick(
 		d,
 		0,
@@ -91,11 +88,19 @@ func drawWithSpares(seed uint64) (sc, twin *scenario) {
 	for i := range sc.spares.count {
 		sc.hosts = append(sc.hosts, 10+i)
 	}
-	return sc, twin
+}
+
+// withoutSpares returns the twin's scenario.
+func (sc *scenario) withoutSpares() *scenario {
+	twin := *sc
+	twin.hosts = sc.hosts[:len(sc.hosts)-sc.spares.count]
+	twin.spares.count = 0
+	return &twin
 }
 
 // gpu stands in for the locks of a host, and counts the servers that use it.
 type gpu struct {
+	name   string
 	holder *spareServer
 	awake  int
 }
@@ -116,13 +121,11 @@ type spareServer struct {
 	record *pb.Instance
 	// awake is set while its process uses the GPU.
 	awake bool
-	// failedStarts and failedWakeUps count those so far.
-	failedStarts, failedWakeUps int
-	// longestIdle is the longest time for which it left a free GPU unused while its group was out.
-	longestIdle time.Duration
+	// failedStarts counts those so far.
+	failedStarts int
 }
 
-func (p *spareServer) GPUs() (string, []string) { return "0", []string{fmt.Sprintf("%p", p.gpu)} }
+func (p *spareServer) GPUs() (string, []string) { return "0", []string{p.gpu.name} }
 
 func (p *spareServer) Occupancy() (holds, runs bool) {
 	return get(p.cluster, &p.gpu.holder) == p, get(p.cluster, &p.runs)
@@ -142,31 +145,32 @@ func (p *spareServer) Acquire(ctx context.Context) error {
 
 func (p *spareServer) Load(ctx context.Context, _ *pb.ModelRef) error {
 	takes := p.spares.start
-	var failures *int // the counter for this start, if it fails
+	var fails, shared bool
 	p.update(func() {
 		switch {
 		case p.runs && p.group == group && p.spares.wakeFails:
 			takes = wakeTime
-			failures = &p.failedWakeUps
+			fails = true
 		case p.runs:
 			takes = wakeTime
 		case p.group == group && p.failedStarts < p.spares.failedStarts:
 			takes = p.spares.failAfter
-			failures = &p.failedStarts
+			fails = true
+			p.failedStarts++
 		}
 		p.runs = true
 		p.awake = true
 		p.gpu.awake++
-		p.mostAwake = max(p.mostAwake, p.gpu.awake)
+		shared = p.gpu.awake > 1
 	})
+	if shared {
+		p.breaks(sharedGPU, noJob, "%s starts", p.name)
+	}
 	if err := retry.Sleep(ctx, takes); err != nil {
 		return err
 	}
-	if failures != nil {
-		p.update(func() {
-			*failures++
-			p.runs = false
-		})
+	if fails {
+		p.update(func() { p.runs = false })
 		return errors.New("CUDA out of memory")
 	}
 	if p.node != nil {
@@ -226,7 +230,6 @@ func (p *spareServer) setJoined(joined bool) {
 		e := p.engines[p.node.server]
 		e.change(func() {
 			e.draining = !joined
-			e.yielding = e.yielding && !joined
 			e.since = time.Now()
 		})
 	}
@@ -235,12 +238,7 @@ func (p *spareServer) setJoined(joined bool) {
 func (p *spareServer) drain(ctx context.Context, hurry func() bool) error {
 	if p.node != nil {
 		e := p.engines[p.node.server]
-		gpuWanted := hurry()
-		e.change(func() {
-			e.draining = true
-			e.drainBegan = time.Now()
-			e.gpuWanted = gpuWanted
-		})
+		e.change(func() { e.draining = true })
 		err := retry.Poll(ctx, 100*ms, func() bool { // a switchover
 			primary, standbys := get(p.cluster, &p.primary), p.node.Standbys(group)
 			if primary.Node == p.name && len(standbys) > 0 && !p.runsLeased() {
@@ -256,16 +254,7 @@ func (p *spareServer) drain(ctx context.Context, hurry func() bool) error {
 			return primary.Node != p.name
 		})
 		if err == nil {
-			err = get(p.cluster, &p.node.gate).Vacate(ctx, group, drainTimeout, func() bool {
-				yielding := hurry()
-				e.change(func() {
-					e.yielding = yielding
-					if cause := e.stall.cause; yielding && cause != nil {
-						e.run.change(func() { e.run.results[cause.id].evictedAt = time.Now() })
-					}
-				})
-				return yielding
-			})
+			err = get(p.cluster, &p.node.gate).Vacate(ctx, group, drainTimeout, hurry)
 		}
 		if err != nil {
 			p.setJoined(true)
@@ -285,7 +274,7 @@ func (p *spareServer) runsLeased() bool {
 func (c *cluster) addSpares() {
 	for i := len(c.hosts) - c.spares.count; i < len(c.hosts); i++ {
 		c.engines[i].vacate()
-		n, shared := c.nodes[i], &gpu{}
+		n, shared := c.nodes[i], &gpu{name: fmt.Sprint("gpu", i)}
 		n.spare = &spareServer{cluster: c, name: n.name, group: group, gpu: shared, node: n}
 		n.spare.setJoined(false)
 		c.spareServers = append(c.spareServers, n.spare, &spareServer{
@@ -321,14 +310,11 @@ func (c *cluster) runSpares() {
 	for _, p := range c.spareServers {
 		c.tasks.Go(func() { p.observer.Run(c.ctx, p.controller.Status) })
 		c.tasks.Go(func() { p.controller.Run(c.ctx) })
-		if p.group == group {
-			c.tasks.Go(p.sampleIdle)
-		}
 		c.tasks.Go(func() {
 			_ = p.controller.Watch(c.ctx, func(s instance.Status) {
 				old := get(c, &p.record)
 				if !get(c, &c.noQuorum) && (old.GetState() != s.State || old.GetReason() != s.Reason) {
-					c.note(-1, "%s: %s", p.name, s.Reason)
+					c.note(noJob, "%s: %s", p.name, s.Reason)
 					c.update(func() {
 						p.record = &pb.Instance{Group: p.group, NodeId: p.name, State: s.State, Reason: s.Reason}
 					})
@@ -344,13 +330,10 @@ func (c *cluster) runSpares() {
 			}
 		})
 	}
-	if c.spares.count > 0 {
-		c.tasks.Go(c.sampleOther)
-	}
 }
 
-func (c *cluster) otherNeeds(need pb.SpareNeed) bool {
-	return c.spares.otherNeed == need && c.now() >= c.spares.from && c.now() < c.spares.to
+func (r *run) otherNeeds(need pb.SpareNeed) bool {
+	return r.spares.otherNeed == need && r.now() >= r.spares.from && r.now() < r.spares.to
 }
 
 // queued reports whether more requests are pending than run, while a server works.
@@ -440,153 +423,17 @@ func (c *cluster) canvass(ctx context.Context, name string, _ *pb.CanvassRequest
 	return r, nil
 }
 
-// sampleOther measures for how long otherGroup has no server, although the clients' group could do
-// without the spares.
-func (c *cluster) sampleOther() {
-	for waited := time.Duration(0); retry.Sleep(c.ctx, sampleInterval) == nil; waited += sampleInterval {
-		served := slices.ContainsFunc(c.spareServers, func(p *spareServer) bool {
-			return p.group == otherGroup && get(c, &p.joined)
-		})
-		well := slices.ContainsFunc(c.nodes[:len(c.hosts)-c.spares.count], func(n *node) bool {
-			status := get(c, &n.status)
-			return c.ready(n.name) && usable.Serves(status.State, status.Reason)
-		})
-		if served ||
-			!well ||
-			slices.ContainsFunc(c.spareServers, (*spareServer).runsLeased) ||
-			get(c, &c.noQuorum) ||
-			!c.otherNeeds(pb.SpareNeed_SPARE_NEED_NO_SERVER) {
-			waited = 0
-		}
-		c.otherWaited = max(c.otherWaited, waited) // it is read after the run
-	}
+func (c *cluster) servesOtherGroup() bool {
+	return slices.ContainsFunc(c.spareServers, func(p *spareServer) bool {
+		return p.group == otherGroup && get(c, &p.joined)
+	})
 }
 
-// sampleIdle measures longestIdle.
-func (p *spareServer) sampleIdle() {
-	c := p.cluster
-	for idle := time.Duration(0); retry.Sleep(c.ctx, sampleInterval) == nil; idle += sampleInterval {
-		hasServer := slices.ContainsFunc(c.nodes[:len(c.hosts)-c.spares.count], func(n *node) bool {
-			status := get(c, &n.status)
-			inContact := c.answers(n.name) || get(c, &c.primary).Node == n.name
-			return inContact && usable.Serves(status.State, status.Reason)
-		})
-		hasSpare := slices.ContainsFunc(c.spareServers, func(other *spareServer) bool {
-			return other.group == group && get(c, &other.awake)
-		})
-		if hasServer || hasSpare || get(c, &p.gpu.holder) != nil || get(c, &c.noQuorum) {
-			idle = 0
-		}
-		p.longestIdle = max(p.longestIdle, idle) // it is read after the run
-	}
-}
-
-// judgeStarts checks that each spare has started when it should, and only as often.
-func judgeStarts(c *cluster) (all []violation) {
-	// A loss counts after a second, and a failed start pauses for two. The rest is for polls.
-	const maxIdle = 4 * s
-	for _, p := range c.spareServers {
-		if p.longestIdle > maxIdle {
-			text := fmt.Sprintf("%s for %v", p.name, p.longestIdle)
-			all = append(all, violation{"a free spare was idle while its group had no server", text, -1})
-		}
-		if p.failedWakeUps > 1 {
-			all = append(all, violation{"a spare slept again after a failed wake-up", p.name, -1})
+// measureOtherGroup counts the time for which otherGroup has no server.
+func (r *run) measureOtherGroup(a access) {
+	for r.now() < r.spares.to && retry.Sleep(r.ctx, sampleInterval) == nil {
+		if r.otherNeeds(pb.SpareNeed_SPARE_NEED_NO_SERVER) && !a.servesOtherGroup() {
+			r.count(otherGroupWait, sampleInterval.Seconds())
 		}
 	}
-	return all
-}
-
-// judgeSpares adds the rules for spares to those for each request.
-func judgeSpares(c *cluster, twin *run) []violation {
-	all := judgeRequests(c.run, twin)
-	all = append(all, judgeStarts(c)...)
-	if c.mostAwake > 1 {
-		all = append(all, violation{"two servers were awake on a GPU", "", -1})
-	}
-	if limit := c.spares.start + drainTimeout + 10*s; c.otherWaited > limit {
-		all = append(all, violation{
-			"a lesser need kept the GPU",
-			fmt.Sprintf("the other group had no server for %v", c.otherWaited),
-			-1,
-		})
-	}
-	if c.spares.otherNeed == pb.SpareNeed_SPARE_NEED_NO_SERVER ||
-		slices.ContainsFunc(c.faults, func(f fault) bool { return f.kind == lostQuorum }) {
-		return all
-	}
-	for id, result := range c.results {
-		first := result.calls[0]
-		if first.failed() && !first.spoiled && !c.hasOutages(id) && !first.mayBeFatal(c.jobs[id]) {
-			return append(all, violation{"failed although a spare could come", first.err.Error(), id})
-		}
-	}
-	return all
-}
-
-func TestSimulation_Spares(t *testing.T) {
-	served := 0
-	for seed := *firstSeed; seed < *firstSeed+*seedCount; seed++ {
-		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
-			if simulateSpares(t, seed) {
-				served++
-			}
-		})
-	}
-	t.Logf("the first spare served requests in %d of %d seeds", served, *seedCount)
-	if *seedCount >= 20 && served == 0 {
-		t.Error("the seeds do not use the spares")
-	}
-}
-
-// These situations are too rare for the sample to draw them.
-func TestRareSeeds_Spares(t *testing.T) {
-	for name, seed := range map[string]uint64{
-		"a server computes for a client that has left":    760002,
-		"a pass is renewed during a burst":                760197,
-		"a stream reaches a spare before the first poll":  780103,
-		"a spare drains during a long prompt":             800018,
-		"the chats of two keys pass a batch":              720189,
-		"no canary reaches a hung engine":                 780466,
-		"the only server blocks after its restart":        121189,
-		"starts fail while another group needs the GPU":   121372,
-		"two of three servers become slow":                121472,
-		"a blocked spare gives up its GPU":                280348,
-		"an urgent request follows a slow start":          320389,
-		"a request is large only at first":                320067,
-		"a stream resumes in the queue of a full server":  340047,
-		"a spare's first request blocks it":               380428,
-		"a hung server's last request leaves":             420024,
-		"requests wait for an adapter during a reload":    420122,
-		"a server blocks again after a long stall":        420175,
-		"a new spare is blocked when a race begins":       460190,
-		"a request waits at a server that returns 500":    460196,
-		"a long prompt returns to its lost host":          500052,
-		"a race lasts for more than ten minutes":          720030,
-		"a blocked spare begins to drain":                 620345,
-		"a chat pauses beside another gate's requests":    640438,
-		"a server freezes just after its output":          680381,
-		"a second attempt is on a leaving spare":          500351,
-		"a first burst meets a large server":              700079,
-		"a first burst meets gauges that lag":             740154,
-		"a long prompt has been read by a leaving spare":  950223,
-		"a second attempt waits to probe a blocked spare": 965149,
-		"streams were fast before a server became slow":   985317,
-	} {
-		t.Run(name, func(t *testing.T) { simulateSpares(t, seed) })
-	}
-}
-
-// simulateSpares judges a seed, and reports whether its first spare has served a request.
-func simulateSpares(t *testing.T, seed uint64) bool {
-	t.Helper()
-	cryptotest.SetGlobalRandom(t, seed)
-	sc, without := drawWithSpares(seed)
-	c := throughGates(t, sc, 0)
-	twin := directly(t, without, 0)
-	command := fmt.Sprintf("make simulate SEED=%d SEEDS=1 ARGS='-run Simulation_Spares %s'", seed, untilItFails)
-	report(t, judgeSpares(c, twin), c.run, twin, command)
-
-	onSpare := "starts on " + serverName(len(without.hosts))
-	return slices.ContainsFunc(c.story, func(l line) bool { return l.text == onSpare })
 }

@@ -7,13 +7,17 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
 )
 
+// sdkTries is how often an SDK sends a request.
+const sdkTries = 3
+
 // direct is the twin's access: least connections over all clients, and the two retries of OpenAI's
-// SDKs.
+// SDKs. A conversation or a background job stays with its server while that one's port is open.
 type direct struct {
 	run *run
 	// places has a value for each request, if the operator has set a hard limit.
@@ -21,7 +25,9 @@ type direct struct {
 	// run.mu guards the fields below.
 	connections []int
 	withdrawn   []bool
-	ties        *rand.Rand
+	// homes has the server of each conversation and background job so far.
+	homes map[prefix]int
+	ties  *rand.Rand
 }
 
 func openDirect(r *run) access {
@@ -31,12 +37,15 @@ func openDirect(r *run) access {
 		places:      make(chan struct{}, r.engine.seats*len(r.engines)),
 		connections: make([]int, len(r.engines)),
 		withdrawn:   make([]bool, len(r.engines)),
-		ties:        rand.New(rand.NewPCG(r.variant, 1)),
+		homes:       map[prefix]int{},
+		ties:        rand.New(rand.NewPCG(r.seed, 1)),
 	}
 }
 
 // hangLimit stands for a liveness probe that never errs.
 func (*direct) hangLimit() time.Duration { return 30 * s }
+
+func (*direct) servesOtherGroup() bool { return false }
 
 func (*direct) reload(int)     {}
 func (*direct) setQuorum(bool) {}
@@ -50,8 +59,13 @@ func (d *direct) withdraw(server int) (restore func()) {
 	return func() { d.run.change(func() { d.withdrawn[server] = false }) }
 }
 
-// choose takes a connection at the least loaded server whose port is open, if there is one.
-func (d *direct) choose() (server int) {
+// choose takes a connection for a job, at a server whose port is open if there is one.
+func (d *direct) choose(id int) (server int) {
+	j := d.run.jobs[id]
+	topic := prefixOf(id, j)
+	if j.background {
+		topic = prefix{document: id + 1}
+	}
 	var open []int
 	for i, e := range d.run.engines {
 		if _, up := e.read(); up {
@@ -62,6 +76,12 @@ func (d *direct) choose() (server int) {
 		if open = slices.DeleteFunc(open, func(i int) bool { return d.withdrawn[i] }); len(open) > 0 {
 			d.ties.Shuffle(len(open), func(i, j int) { open[i], open[j] = open[j], open[i] })
 			server = slices.MinFunc(open, func(a, b int) int { return d.connections[a] - d.connections[b] })
+		}
+		if home, stays := d.homes[topic]; stays && slices.Contains(open, home) {
+			server = home
+		}
+		if topic != (prefix{}) {
+			d.homes[topic] = server
 		}
 		d.connections[server]++
 	})
@@ -78,11 +98,6 @@ func (d *direct) transport(site int) http.RoundTripper {
 		addresses = append(addresses, d.run.route(e.address, d.run.sites[site], i))
 	}
 	through := d.run.newTransport(func(address string) string { return address })
-	if d.run.preconnects() {
-		for _, address := range addresses {
-			d.run.tasks.Go(func() { d.preconnect(through, address) })
-		}
-	}
 	return roundTripper(func(req *http.Request) (*http.Response, error) {
 		if d.run.engine.hardLimit() {
 			select {
@@ -92,8 +107,10 @@ func (d *direct) transport(site int) http.RoundTripper {
 				return nil, req.Context().Err()
 			}
 		}
-		for backoff := 500 * ms; ; backoff *= 2 {
-			server, try := d.choose(), req.Clone(req.Context())
+		id, err := strconv.Atoi(req.Header.Get(jobHeader))
+		must(err)
+		for tries := 1; ; tries++ {
+			server, try := d.choose(id), req.Clone(req.Context())
 			release := func() { d.run.change(func() { d.connections[server]-- }) }
 			try.URL.Host = addresses[server]
 			try.Body, _ = req.GetBody()
@@ -103,23 +120,9 @@ func (d *direct) transport(site int) http.RoundTripper {
 				return res, nil
 			}
 			release()
-			if backoff > s || retry.Sleep(req.Context(), backoff) != nil {
+			if tries == sdkTries || retry.Sleep(req.Context(), time.Duration(tries)*500*ms) != nil {
 				return nil, err
 			}
 		}
 	})
-}
-
-// preconnects reports whether the twin's clients begin with one connection to each server, as gates do.
-// That head start of one request can decide whether a whole backlog times out, so variants differ in it.
-func (r *run) preconnects() bool { return r.variant%2 == 1 && r.clients[0].idleTimeout > 0 }
-
-// preconnect leaves an idle connection to a server, shortly before the clients start.
-func (d *direct) preconnect(through http.RoundTripper, address string) {
-	d.run.sleepUntil(-2 * s)
-	req, err := http.NewRequestWithContext(d.run.ctx, http.MethodHead, "http://"+address, nil)
-	must(err)
-	if res, err := through.RoundTrip(req); err == nil {
-		_ = res.Body.Close()
-	}
 }

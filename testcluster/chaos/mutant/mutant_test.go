@@ -89,7 +89,7 @@ func root(t *testing.T) string {
 // Every mutant still matches the source. TestMutantsCompile (process tier) checks the result.
 func TestMutantsAreUpToDate(t *testing.T) {
 	dir := root(t)
-	for _, m := range append(List(), brokenGates...) {
+	for _, m := range append(List(), simulationMutants...) {
 		t.Run(m.Name, func(t *testing.T) {
 			changed, err := m.apply(dir)
 			if err != nil {

@@ -6,8 +6,6 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-
-	"github.com/hastate/hastate/internal/testutil/exhaustive"
 )
 
 const clientSide = "gate/internal/clientside/"
@@ -36,87 +34,195 @@ func sendCopies(count, condition string) []Change {
 
 func replace(file, old, text string) []Change { return []Change{{File: file, Old: old, New: text}} }
 
-// brokenGates test the judge of the simulation. Check is the rule that must catch each.
-var brokenGates = []Mutant{
+// The classes of the simulation's scorecard, for Mutant.Faults.
+const (
+	withoutFaults = "without faults"
+	withFaults    = "with faults"
+	withSpares    = "with spares"
+)
+
+const (
+	watchdogFile = "internal/health/watchdog/watchdog.go"
+	qualityFile  = "internal/health/quality/judge.go"
+	budgetFile   = "gate/internal/attempts/budget.go"
+)
+
+// simulationMutants test the judge of the simulation. Check is the line of the scorecard that must
+// catch each, in the class that Faults names.
+var simulationMutants = []Mutant{
+	// Requests and streams.
 	{
 		Name:    "never-retries",
-		Check:   "failed beside a healthy server",
-		Changes: replace("gate/internal/attempts/budget.go", "maxLosses = 8", "maxLosses = 1"),
+		Faults:  withFaults,
+		Check:   "a request fails beside a healthy server",
+		Changes: replace(budgetFile, "maxLosses = 8", "maxLosses = 1"),
 	},
 	{
 		Name:    "sends-each-request-twice",
-		Check:   "ran more than once",
+		Faults:  withoutFaults,
+		Check:   "tokens generated",
 		Changes: sendCopies("1", "!call.resuming()"),
 	},
 	{
 		Name:    "never-flushes",
-		Check:   "a later first token",
+		Faults:  withoutFaults,
+		Check:   "time to first token, median",
 		Changes: replace("gate/reply.go", "return w.control.Flush()", "return nil"),
 	},
 	{
 		Name:    "ignores-priority",
-		Check:   "a later first token",
+		Faults:  withoutFaults,
+		Check:   "time to first token of urgent requests, median",
 		Changes: replace(clientSide+"priority.go", "rank := order.Rank(", "rank := 0 * order.Rank("),
 	},
 	{
 		Name:    "resumes-four-times",
-		Check:   "ran again without a reason",
+		Faults:  withSpares,
+		Check:   "a request runs three times at once",
 		Changes: sendCopies("3", "call.resuming()"),
 	},
 	{
-		Name:  "waits-for-the-first-probe",
-		Check: "a later first token",
+		Name:   "resumes-from-the-start",
+		Faults: withSpares,
+		Check:  "a response has wrong content",
+		Changes: replace("gate/internal/splice/stream.go",
+			"Text:      string(s.tracks[dialect.Text].text),", `Text: " w0",`),
+	},
+	{
+		Name:   "waits-for-the-first-probe",
+		Faults: withoutFaults,
+		Check:  "time to first token of a run's first stream, median",
 		Changes: []Change{
 			{File: clientSide + "resume.go", Old: "StreamText: g.cfg.StreamText,", New: ""},
-			// A probe that runs beside the server takes one round trip, and the judge allows two.
+			// A probe that runs beside the server takes only one round trip.
 			{File: clientSide + "prefill.go", Old: "if dest.local == nil {", New: "if false {"},
 		},
 	},
 	{
-		Name:  "crashes-one-more-server",
-		Check: "crashed too many servers",
+		Name:   "crashes-one-more-server",
+		Faults: withFaults,
+		Check:  "a request crashes more than three servers",
 		Changes: []Change{
-			{File: "gate/internal/attempts/budget.go", Old: "maxCrashes = 3", New: "maxCrashes = 4"},
-			{File: "gate/internal/attempts/budget.go", Old: "StreamCrashes = 2", New: "StreamCrashes = 3"},
+			{File: budgetFile, Old: "maxCrashes = 3", New: "maxCrashes = 4"},
+			{File: budgetFile, Old: "StreamCrashes = 2", New: "StreamCrashes = 3"},
 		},
 	},
 	{
-		Name:  "ignores-cancellation",
-		Check: "ran after its client had left",
+		Name:   "ignores-cancellation",
+		Faults: withoutFaults,
+		Check:  "work goes on after its client has left",
 		Changes: replace(clientSide+"attempt.go",
 			"call.beginAttempt(out.Context(),", "call.beginAttempt(context.WithoutCancel(out.Context()),"),
 	},
 	{
 		Name:    "limits-keys-per-server",
-		Check:   "a key exceeded its limit",
+		Faults:  withoutFaults,
+		Check:   "a key exceeds its limit",
 		Changes: replace("gate/app_table.go", "cfg.APIKeys.options()", "nil"),
 	},
 	{
-		Name:  "stutters",
-		Check: "a longer pause",
+		Name:   "stutters",
+		Faults: withoutFaults,
+		Check:  "longest pause, median",
 		Changes: replace("gate/reply.go", "return w.control.Flush()", `
 			if w.written > 500 && time.Now().Second()%2 == 0 {
 				return nil
 			}
 			return w.control.Flush()`),
 	},
+
+	// Hangs.
+	{
+		Name:   "stays-on-a-hung-engine",
+		Faults: withFaults,
+		Check:  "longest pause, p99",
+		Changes: replace(clientSide+"watch.go",
+			"canGetPlace := terms.mayWait || terms.hasRoom", "canGetPlace := why != attempts.Stalled"),
+	},
+	{
+		Name:   "never-restarts-a-hung-server",
+		Faults: withSpares,
+		Check:  "GPU time lost to hung or wrong servers",
+		Changes: []Change{
+			{File: watchdogFile, Old: "case !w.worked:", New: "case true:"},
+			{File: watchdogFile, Old: "switch status.State {", New: "switch pb.InstanceState(0) {"},
+		},
+	},
+
+	// Kills.
+	{
+		Name:    "kills-a-blocked-server",
+		Faults:  withoutFaults,
+		Check:   "a server that works is killed",
+		Changes: replace(watchdogFile, "case downTooLong:", "case downTooLong || status.Suspicion.Unresponsive > 0:"),
+	},
+	{
+		Name:    "kills-during-a-long-prompt",
+		Faults:  withoutFaults,
+		Check:   "a server that works is killed",
+		Changes: replace("instance/verdict/stall.go", "return j.limits.Prefill", "return j.limits.Decode"),
+	},
+
+	// Wrong servers.
+	{
+		Name:    "trusts-a-wrong-server",
+		Faults:  withFaults,
+		Check:   "failed requests",
+		Changes: replace(qualityFile, "j.wrong = why", "_ = why"),
+	},
+	{
+		Name:    "restarts-a-wrong-server-again-and-again",
+		Faults:  withFaults,
+		Check:   "GPU time lost to restarts",
+		Changes: replace(qualityFile, "j.badSamples >= j.Failures && !j.restarted", "j.badSamples >= j.Failures"),
+	},
+
+	// The last server.
+	{
+		Name:   "withholds-the-last-server",
+		Faults: withFaults,
+		Check:  "a request is kept from the last server",
+		Changes: []Change{
+			{File: clientSide + "pool.go", Old: "servers = p.leastTroubled(troubled)", New: "_ = troubled"},
+			{
+				File: clientSide + "pool.go",
+				Old:  "(report.Stalled || report.Wrong) && slices.ContainsFunc(p.servers(), p.isWorking)",
+				New:  "report.Stalled || report.Wrong",
+			},
+		},
+	},
+	{
+		Name:    "stalls-the-last-server",
+		Faults:  withoutFaults,
+		Check:   "time to first token, p99",
+		Changes: replace(clientSide+"stall.go", "attempt.Outputs() == 0 && report.Causes.Has(call.ID)", "false"),
+	},
+
+	// Spares.
+	{
+		Name:   "shares-a-gpu",
+		Faults: withSpares,
+		Check:  "two servers are awake on a GPU",
+		Changes: replace("internal/primary/spare/jobs.go",
+			"err := c.cfg.Process.Acquire(lockCtx)", "err := lockCtx.Err()"),
+	},
 }
 
-// TestSimulationCatches runs CI's seeds with each broken gate, until the right rule has caught it.
+// TestSimulationCatches runs CI's comparison with the scorecard for each mutant.
 func TestSimulationCatches(t *testing.T) {
 	if !*refute {
-		t.Skip("takes minutes: run make simulate-mutants when the simulation's judge has changed")
+		t.Skip("takes half an hour: run make simulate-mutants when the simulation's judge has changed")
 	}
-	t.Setenv(exhaustive.Variable, "ci")
-	for _, m := range brokenGates {
+	for _, m := range simulationMutants {
 		t.Run(m.Name, func(t *testing.T) {
+			t.Parallel()
 			err := withOverlay(t.Context(), m, func(root, overlay string) error {
-				out, err := goCommand(t.Context(), root, "test", "-overlay", overlay, "-vet=off", "-ldflags=-w",
-					"-failfast", "-run", "^TestSimulation$", "./testcluster/simulation", "-rule", m.Check)
-				if err == nil || !strings.Contains(out, m.Check+": ") {
-					t.Errorf("no seed breaks the rule %q: %v\n%s", m.Check, err, excerpt(out))
+				out, err := goCommand(t.Context(), root, "run", "./testcluster/simulation/seeded", "-overlay", overlay,
+					"-ldflags=-w", "-timeout=30m", "-run", "^TestScorecard$/"+m.Faults, "./testcluster/simulation", "-seeded")
+				if err == nil || !strings.Contains(out, "worse: "+m.Check+": ") {
+					t.Errorf("the line %q does not catch it: %v\n%s", m.Check, err, excerpt(out))
 				}
-				t.Log(regexp.MustCompile(`SEED=\d+|`+m.Check+`: .*`).FindAllString(out, 2))
+				t.Log(strings.Join(regexp.MustCompile(`worse: .*`).FindAllString(out, -1), "\n"))
 				return nil
 			})
 			if err != nil {

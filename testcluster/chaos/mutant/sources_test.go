@@ -23,7 +23,7 @@ import (
 func TestMutantsCompile(t *testing.T) {
 	dir := root(t)
 	s := listSources(t, dir)
-	for _, m := range append(List(), brokenGates...) {
+	for _, m := range append(List(), simulationMutants...) {
 		t.Run(m.Name, func(t *testing.T) {
 			changed, err := m.apply(dir)
 			if err != nil {
