@@ -3,14 +3,13 @@
 // Package inference recognizes the inference requests of model servers by method and path.
 //
 // It is an allowlist. Servers differ in how they normalize a path, so a list of administrative
-// endpoints would have to foresee every spelling. Here an unusual spelling matches nothing.
+// endpoints would have to foresee every spelling. Here an unusual spelling matches none of the known
+// APIs, and matches an operator's pattern only if it does so however a server reads it.
 package inference
 
 import (
-	"fmt"
 	"net/http"
 	"slices"
-	"strings"
 )
 
 // stateless are the requests that any server with the same model can serve, any number of times.
@@ -35,7 +34,8 @@ var stateless = mustParse(
 	"POST /v1/chat/completions/render", "POST /v1/completions/render", "POST /v1/messages/render",
 	"POST /v1/chat/completions/derender", "POST /v1/completions/derender",
 	// Text Embeddings Inference, and speech servers
-	"POST /embed", "POST /embed_all", "POST /embed_sparse", "GET /v1/audio/voices", "GET /v1/audio/models",
+	"POST /embed", "POST /embed_all", "POST /embed_sparse", "POST /similarity", "POST /decode",
+	"GET /v1/audio/voices", "GET /v1/audio/models",
 	// Ollama
 	"POST /api/chat", "POST /api/generate", "POST /api/embed", "POST /api/embeddings", "POST /api/show",
 	"GET /api/tags", "GET /api/version",
@@ -57,7 +57,8 @@ var bound = mustParse(
 	"POST /v1/responses/input_tokens",
 	"POST /v1/responses/render", "POST /open_session", "POST /close_session",
 	"POST /v1/images/generations", "POST /v1/images/edits", "POST /v1/images/variations", "GET /v1/images/*/content",
-	"POST /v1/videos", "GET /v1/videos/**",
+	"POST /v1/videos", "POST /v1/videos/sync", "GET /v1/videos/**", "DELETE /v1/videos/*",
+	"GET /v1/audio/speech/stream",
 	"POST /v2/repository/index", oip+"RepositoryIndex",
 	"GET /load", "GET /v1/loads", "GET /v1/model_info", "GET /tokenizer_info", "GET /inference/v1/render_fingerprint",
 	"GET /health_generate", // it makes the engine work, so it needs a key
@@ -66,6 +67,9 @@ var bound = mustParse(
 	"GET /version", "GET /info", "GET /props", "GET /api/ps", "GET /model_info", "GET /get_model_info",
 	"POST /grpc.health.v1.Health/Watch",
 )
+
+// unlessOwned are inference at Text Embeddings Inference, and also a common path of other programs.
+var unlessOwned = mustParse("POST /predict")
 
 // jobs are the requests about the result of an earlier one, which they name by its ID.
 var jobs = mustParse(
@@ -79,7 +83,9 @@ var descriptions = mustParse(
 )
 
 // sessions are the WebSockets and gRPC streams that have all of their state in their connection.
-var sessions = mustParse("GET /v1/realtime", oip+"ModelStreamInfer", torchServe+"StreamPredictions")
+var sessions = mustParse(
+	"GET /v1/realtime", "GET /v1/audio/speech/stream", oip+"ModelStreamInfer", torchServe+"StreamPredictions",
+)
 
 // modelInMessage are the gRPC methods whose request has a model's name in field 1.
 var modelInMessage = mustParse(
@@ -136,7 +142,21 @@ func WebPage(method, path string) bool {
 // Allowed reports whether a request is inference, a related read, or one of extra. path is
 // percent-decoded.
 func Allowed(method, path string, extra Rules) bool {
-	return Stateless(method, path) || bound.match(method, path) || page.match(method, path) || extra.match(method, path)
+	return Stateless(method, path) || bound.match(method, path) || page.match(method, path) ||
+		extra.Matches(method, path)
+}
+
+// AllowedUnlessOwned reports whether a request passes if no model has it among its own paths. path
+// is percent-decoded.
+func AllowedUnlessOwned(method, path string) bool { return unlessOwned.match(method, path) }
+
+// MayBeKnown reports whether some server may read a request as one of the known APIs. path is
+// percent-decoded.
+func MayBeKnown(method, path string) bool {
+	readings, complete := Readings(path)
+	return !complete || slices.ContainsFunc(readings, func(reading string) bool {
+		return Allowed(method, withoutFinalSlash(reading), nil)
+	})
 }
 
 // unguarded are the allowed routes on which vLLM does not check its API key.
@@ -146,139 +166,4 @@ var unguarded = mustParse("/invocations", "/score", "/rerank", "/pooling", "/cla
 // Unguarded reports whether a server may run a request without checking its API key.
 func Unguarded(method, path string) bool {
 	return method == http.MethodPost && unguarded.match(method, path)
-}
-
-// Denies reports whether a request that is Allowed matches a rule. A preflight passes, since it may
-// be for another method.
-func (rules Rules) Denies(method, path string) bool {
-	return method != http.MethodOptions && rules.match(method, path)
-}
-
-// Matches reports whether a request matches a rule, or is the preflight of one that may.
-func (rules Rules) Matches(method, path string) bool { return rules.match(method, path) }
-
-// MatchesByWildcard is Matches for the rules that have a wildcard, which may stand for an ID.
-func (rules Rules) MatchesByWildcard(method, path string) bool {
-	segments, ok := split(path)
-	return ok && slices.ContainsFunc(rules, func(r rule) bool {
-		return r.literals() < len(r.segments) && r.match(method, segments)
-	})
-}
-
-// Specificity is 0 if no rule matches a request. Otherwise it grows with the literal segments of
-// the best rule that does, and among equals is higher if that rule has a method.
-func (rules Rules) Specificity(method, path string) int {
-	if len(rules) == 0 {
-		return 0
-	}
-	segments, ok := split(path)
-	best := 0
-	for _, r := range rules {
-		if !ok || !r.match(method, segments) {
-			continue
-		}
-		specificity := 1 + 2*r.literals()
-		if r.method != "" {
-			specificity++
-		}
-		best = max(best, specificity)
-	}
-	return best
-}
-
-var methods = []string{http.MethodGet, http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete}
-
-// Rules is a set of request patterns.
-type Rules []rule
-
-type rule struct {
-	method   string // empty matches any
-	segments []string
-}
-
-// Parse reads patterns of the form "[METHOD:]/path" or "METHOD /path". In the path, * is one
-// segment and a final ** is one or more.
-func Parse(patterns ...string) (Rules, error) {
-	var rules Rules
-	for _, pattern := range patterns {
-		method, path, hasPath := strings.Cut(pattern, "/")
-		method = strings.Trim(method, ": ")
-		segments, ok := split("/" + path)
-		ok = ok && hasPath && (method == "" || slices.Contains(methods, strings.ToUpper(method)))
-		for i, s := range segments {
-			ok = ok && (!strings.Contains(s, "*") || s == "*" || s == "**" && i == len(segments)-1)
-		}
-		if !ok {
-			return nil, fmt.Errorf("invalid path pattern %q: write it as /predict, POST:/models/*/run or GET:/ui/**, "+
-				"with * for a parameter",
-				pattern)
-		}
-		rules = append(rules, rule{strings.ToUpper(method), segments})
-	}
-	return rules, nil
-}
-
-func mustParse(patterns ...string) Rules {
-	rules, err := Parse(patterns...)
-	if err != nil {
-		panic(err)
-	}
-	return rules
-}
-
-// split returns the segments of a path. It reports false if a server might normalize the path to
-// another: by resolving dot segments, merging slashes, decoding it again or removing parameters.
-func split(path string) ([]string, bool) {
-	rest, ok := strings.CutPrefix(path, "/")
-	if !ok || rest == "" {
-		return nil, ok
-	}
-	if strings.ContainsFunc(rest, func(r rune) bool {
-		return r <= ' ' || r > '~' || strings.ContainsRune(`%\;?#`, r)
-	}) {
-		return nil, false
-	}
-	segments := strings.Split(rest, "/")
-	return segments, !slices.ContainsFunc(segments, func(s string) bool { return strings.Trim(s, ".") == "" })
-}
-
-func (rules Rules) match(method, path string) bool {
-	if len(rules) == 0 {
-		return false
-	}
-	segments, ok := split(path)
-	return ok && slices.ContainsFunc(rules, func(r rule) bool { return r.match(method, segments) })
-}
-
-func (r rule) match(method string, segments []string) bool {
-	if method == http.MethodHead {
-		method = http.MethodGet
-	}
-	// A browser's CORS preflight precedes a request with any method.
-	return (r.method == "" || r.method == method || method == http.MethodOptions) && r.matchPath(segments)
-}
-
-// literals counts the segments that are no wildcard.
-func (r rule) literals() int {
-	count := 0
-	for _, segment := range r.segments {
-		if !strings.HasPrefix(segment, "*") {
-			count++
-		}
-	}
-	return count
-}
-
-func (r rule) matchPath(segments []string) bool {
-	for i, want := range r.segments {
-		switch {
-		case i == len(segments):
-			return false
-		case want == "**":
-			return true
-		case want != "*" && want != segments[i]:
-			return false
-		}
-	}
-	return len(segments) == len(r.segments)
 }

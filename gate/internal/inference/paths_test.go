@@ -26,6 +26,7 @@ func TestRequests_AreClassified(t *testing.T) {
 			"POST /v1/systemone",
 			"POST /separate_reasoning",
 			"PUT /generate",
+			"POST /similarity",
 			"GET /ready",
 			"GET /health",
 			"HEAD /",
@@ -35,6 +36,7 @@ func TestRequests_AreClassified(t *testing.T) {
 		"allowed": {
 			"POST /v1/responses", "GET /", "GET /props", "POST /inference.GRPCInferenceService/ModelStreamInfer",
 			"GET /health_generate", "GET /load", "POST /open_session",
+			"POST /v1/videos/sync", "DELETE /v1/videos/1", "GET /v1/audio/speech/stream",
 			"PUT /metrics", "POST /app/a/run", "GET /ui/a/b",
 		},
 		"refused": {
@@ -88,7 +90,7 @@ func TestRequests_AreClassified(t *testing.T) {
 }
 
 func TestParse_RefusesPatternsThatCannotMatch(t *testing.T) {
-	for _, pattern := range []string{"", "POST", "app/run", "/a/", "/a/../b", "/**/a", "/a*", "/a%20b", "FETCH:/a"} {
+	for _, pattern := range []string{"", "POST", "app/run", "/a//b", "/a/../b", "/**/a", "/a*", "/a%2Fb", "FETCH:/a"} {
 		if _, err := Parse(pattern); err == nil {
 			t.Errorf("%q was accepted", pattern)
 		}

@@ -116,9 +116,13 @@ func (f File) groups(root position) []string {
 	return groups
 }
 
+// pathSegment is * or a literal segment. That cannot look like a parameter, as {id}, <id> and :id do,
+// or have a query. Such characters can be percent-encoded.
+const pathSegment = `(?:\*|\.*[^.: /*,{<?#[:cntrl:]][^/*,{<?#[:cntrl:]]*)`
+
 // pathPattern matches an item of allow_paths: an optional method, and a path with wildcards.
 var pathPattern = regexp.MustCompile(
-	`^(?:(?:GET|POST|PUT|PATCH|DELETE):)?(?:(?:/(?:[\w-][\w.-]*|\*))+(?:/\*\*)?|/\*\*|/)$`,
+	`^(?:(?:GET|POST|PUT|PATCH|DELETE):)?(?:(?:/` + pathSegment + `)+(?:/\*\*|/)?|/\*\*|/)$`,
 )
 
 // check validates the keys at the top of the file, and normalizes the profile's spelling.

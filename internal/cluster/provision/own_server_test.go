@@ -36,6 +36,9 @@ func TestOwnServer_Configuration(t *testing.T) {
 			"kind: http", "target: http://127.0.0.1:7302/health\n", "fence: gate", "canary: {blind: true}",
 			`"m": {paths: ["GET:/jobs/*"], stateless: [/predict]}`, "balance: spread", "!served_model",
 		},
+		`command: "app {port}", stateless: [/detect/, /my café/*/, "POST:/.well-known/a;b%2C:c"]`: {
+			`stateless: ["/detect/", "/my café/*/", "POST:/.well-known/a;b%2C:c"]`,
+		},
 		`command: "app {port}", health: /up, canary: {path: /predict, body: '{"x": 1}', interval: 5m}`: {
 			"target: http://127.0.0.1:7302/up\n",
 			`canary: {blind: true, body: "{\"x\": 1}", interval: 5m, path: /predict}`,
@@ -69,6 +72,8 @@ func TestOwnServer_Errors(t *testing.T) {
 		`health: up, command: "app {port}"`:        `models.m.health: write "up" as a path`,
 		`preset: vllm, health: /up`:                "models.m.health: preset vllm has its own health check",
 		`paths: [predict]`:                         `models.m.paths: write "predict" like`,
+		`paths: ["/jobs/{id}"]`:                    `models.m.paths: write "/jobs/{id}" like`,
+		`paths: [/a/../b]`:                         `models.m.paths: write "/a/../b" like`,
 		`stateless: ["/a*"]`:                       `models.m.stateless: write "/a*" like`,
 		`preset: http, target: "localhost:1/ping"`: "without a user or a path",
 	} {
