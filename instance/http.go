@@ -95,7 +95,7 @@ func (h *httpProbe) probe(ctx context.Context) event {
 		return event{kind: failed, reason: text(err.Error())}
 	}
 	if key := h.key.Header(); key != "" {
-		req.Header.Set("Authorization", key)
+		req.Header.Set(h.key.HeaderName(), key)
 	}
 	resp, err := h.client.Do(req)
 	if err != nil {

@@ -99,7 +99,7 @@ func (p *prober) send(ctx context.Context, method, url string, body []byte) (*ht
 		req.Header.Set("Content-Type", "application/json")
 	}
 	if key := p.key.Header(); key != "" {
-		req.Header.Set("Authorization", key)
+		req.Header.Set(p.key.HeaderName(), key)
 	}
 	resp, err := p.client.Do(req)
 	if err != nil || resp.StatusCode/100 == 2 {

@@ -87,6 +87,29 @@ func TestKey(t *testing.T) {
 }
 
 // The key is for the server, not for another host that has its metrics.
+func TestKey_InAHeaderOfItsChoice(t *testing.T) {
+	for content, want := range map[string][2]string{
+		"a:b":                       {"Authorization", "Bearer a:b"},
+		"X-API-Key: secret\n":       {"X-Api-Key", "secret"},
+		"Authorization: Api-Key ab": {"Authorization", "Api-Key ab"},
+	} {
+		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.Header.Get(want[0]) != want[1] {
+				w.WriteHeader(http.StatusUnauthorized)
+			}
+		}))
+		server := open(
+			t,
+			"rayserve",
+			Config{Target: s.URL, KeyFile: keep(t, filepath.Join(t.TempDir(), "key"), content)},
+		)
+		if look := server.Look(soon(t)); strings.Contains(look.Reason, "401") {
+			t.Errorf("%q: %+v", content, look)
+		}
+		s.Close()
+	}
+}
+
 func TestKey_OtherHost(t *testing.T) {
 	got := make(chan string, 1)
 	s := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
@@ -116,6 +139,7 @@ func TestKey_WrongFile(t *testing.T) {
 	for name, content := range map[string]string{
 		"empty":     " \n",
 		"two-words": "a b",
+		"two-lines": "X-Key: a\nb",
 		"long":      strings.Repeat("x", maxKey+1),
 	} {
 		_, err := Open("vllm", Config{Target: "http://h:1", KeyFile: keep(t, filepath.Join(dir, name), content)})

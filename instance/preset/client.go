@@ -184,7 +184,7 @@ func (c *client) sendPayload(ctx context.Context, method, address string, body p
 		req.Header.Set("X-Data-Parallel-Rank", engine)
 	}
 	if key := c.key.Header(); key != "" && req.URL.Hostname() == c.host {
-		req.Header.Set("Authorization", key)
+		req.Header.Set(c.key.HeaderName(), key)
 	}
 	resp, err := c.http.Do(req)
 	if err != nil {

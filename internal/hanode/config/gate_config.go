@@ -136,6 +136,9 @@ func (o Route) route() (gate.Route, error) {
 		if err != nil {
 			return r, fmt.Errorf("fallback: %w", err)
 		}
+		if key.HeaderName() != "Authorization" {
+			return r, fmt.Errorf("fallback: %s names a header: write only the key into it", o.FallbackKeyFile)
+		}
 		r.Fallback.Authorization = key.Header
 	}
 	return r, nil

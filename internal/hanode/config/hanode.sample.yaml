@@ -323,8 +323,9 @@ child:
 #     ca: ""                   # CA of the server's certificate, or that certificate itself, PEM;
 #                              # empty: the system CAs
 #     server_name: ""          # name to verify in the certificate; empty: the host of target
-#     api_key_file: ""         # file with the server's API key (Authorization: Bearer), reloaded
-#                              # when it changes. With gate.api_keys_file it replaces clients' keys.
+#     api_key_file: ""         # file with the server's API key (Authorization: Bearer), or with a
+#                              # header such as "X-API-Key: KEY"; reloaded when it changes. With
+#                              # gate.api_keys_file it replaces clients' keys.
 #     capacity: 0              # requests at once, for balanced routes; 0: what the server reports
 #     weight: 0                # relative share of conversations with balance: spread; 0: 1
 #     version: ""              # registered NAME:VERSION that the server is started with (not for
