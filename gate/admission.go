@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/hastate/hastate/gate/internal/buffer"
@@ -85,6 +86,26 @@ func (a admission) countClients() int64 {
 	return total
 }
 
+// isUpload reports whether the request's body is large, or may turn out to be.
+func (call *request) isUpload() bool { return call.Length < 0 || call.Length > buffer.SmallBody }
+
+// admitUpload applies the limits that do not depend on an upload's model before routing reads the
+// body for that: those of its key, and the client limits if it can take only one route.
+func (c *checker) admitUpload() *protocol.Failure {
+	call := c.call
+	if !call.isUpload() {
+		return nil
+	}
+	limits := call.route.Clients
+	differs := slices.ContainsFunc(call.byModel, func(route Route) bool { return route.Clients != limits })
+	if limits != nil && !differs {
+		if failure := c.countClient(c.admission.clients[limits]); failure != nil {
+			return failure
+		}
+	}
+	return c.admitKey()
+}
+
 // admit applies the route's path rules and client limits. It also directs a request to the response
 // store, whose paths a protected route allows.
 func (c *checker) admit() *protocol.Failure {
@@ -122,16 +143,7 @@ func (c *checker) admitClient() *protocol.Failure {
 		return failure
 	}
 
-	// Count the request against the client's concurrency and rate. What clients send on their own,
-	// such as preflights and health checks, does not count against the rate.
-	rated := !isPreflight(c.r) && !call.Info.Unrated
-	identified := c.r
-	if call.appKeyName != "" && clientlimit.IsAPIKey(call.route.Clients.Key) {
-		identified = clientlimit.WithName(c.r, call.appKeyName)
-	}
-	var failure *protocol.Failure
-	call.Client, failure = call.admitTo(table, protocol.CountedClient, identified, rated)
-	if failure != nil {
+	if failure := c.countClient(table); failure != nil {
 		return failure
 	}
 
@@ -146,6 +158,28 @@ func (c *checker) admitClient() *protocol.Failure {
 		body.Once = overShare && body.BytesRead > buffer.SmallBody
 	}
 	return nil
+}
+
+// countClient counts the request against its client's concurrency and rate, unless that was done.
+// What clients send on their own, such as preflights and health checks, does not count against the
+// rate.
+func (c *checker) countClient(table *clientlimit.Table) *protocol.Failure {
+	call := c.call
+	if call.Client != nil {
+		return nil
+	}
+	rated := !isPreflight(c.r) && !call.Info.Unrated
+	identified := c.r
+	if call.appKeyName != "" && clientlimit.IsAPIKey(call.route.Clients.Key) {
+		identified = clientlimit.WithName(c.r, call.appKeyName)
+	}
+
+	var failure *protocol.Failure
+	call.Client, failure = call.admitTo(table, protocol.CountedClient, identified, rated)
+	if failure != nil && call.keyClient != nil {
+		call.keyClient.Refund() // a refused request must not use up the key's rate
+	}
+	return failure
 }
 
 // limitBody refuses a body that is known to exceed the client's limit. A body of unknown length
@@ -191,13 +225,14 @@ func (a admission) forbids(call *request, method string) string {
 		return ""
 	}
 	path := call.Info.ServerPath
-	allowed := inference.Allowed(method, path, a.allowed) || call.own.has(call.Group, method, path)
+	allowed := inference.Allowed(method, path, a.allowed) || call.own.has(call.Group, method, path) ||
+		(call.owners == nil && inference.AllowedUnlessOwned(method, path))
 	denied := a.denied.Denies(method, path)
 
 	// The store has its paths with and without /v1, and a rule that denies one denies both.
 	if call.stored != nil {
 		bare := strings.TrimPrefix(path, "/v1")
-		allowed = allowed || inference.Allowed(method, path, storeRequests)
+		allowed = allowed || storeRequests.Matches(method, path)
 		denied = denied || a.denied.Denies(method, bare) || a.denied.Denies(method, "/v1"+bare)
 	}
 

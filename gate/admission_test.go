@@ -333,7 +333,7 @@ func TestClientLimits_DailyQuota(t *testing.T) {
 		h := res.Header
 		if res.StatusCode != http.StatusTooManyRequests ||
 			h.Get(protocol.HeaderShouldRetry) != "false" ||
-			h.Get("Access-Control-Allow-Origin") != "*" {
+			h.Get("Access-Control-Allow-Origin") != "https://app.example.org" {
 			t.Errorf("%d %v", res.StatusCode, h)
 		}
 		if res, _ := gatetest.Ask(t, n, "GET", "/v1/models", ""); res.StatusCode != http.StatusOK {

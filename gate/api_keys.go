@@ -124,19 +124,25 @@ func (c *checker) authenticate() *protocol.Failure {
 	}
 	header.Set(protocol.HeaderClient, call.KeyName) // for the client limits
 
-	if call.KeyName == "" && c.needsKey() {
-		return call.Unauthorized()
+	call.keyless = call.KeyName == ""
+	return c.requireKey()
+}
+
+// requireKey refuses a keyless request that needs a key.
+func (c *checker) requireKey() *protocol.Failure {
+	if c.call.keyless && c.needsKey() {
+		return c.call.Unauthorized()
 	}
 	return nil
 }
 
 // needsKey reports whether the request must have an API key. Health checks, CORS preflights and a
-// server's web page need none, because load balancers and browsers send none.
+// server's web page need none, because load balancers and browsers send none. They must carry no
+// input to a model, so they have no body, and rewrite removes their query.
 func (c *checker) needsKey() bool {
 	call := c.call
 	r := c.r
-	mayCarryInput := r.ContentLength != 0 || r.Method == http.MethodPost || isUpgrade(r)
-	if mayCarryInput {
+	if call.Length != 0 || r.Method == http.MethodPost || isUpgrade(r) {
 		return true
 	}
 	if isPreflight(r) || call.Info.HealthCheck {
@@ -164,7 +170,11 @@ func (g *Gate) keyName(ctx context.Context, keys []string) string {
 func (c *checker) checkKeyGroups() *protocol.Failure {
 	call := c.call
 	policy := call.keyPolicy
-	if policy == nil || call.Info.HealthCheck {
+	if policy == nil {
+		return c.requireKey() // routing may have led to a server without a web page
+	}
+	if c.skipsKeyGroups() {
+		call.keyless = !c.shared.IsApp // a member needs the query to find the same route
 		return nil
 	}
 
@@ -175,10 +185,24 @@ func (c *checker) checkKeyGroups() *protocol.Failure {
 	if policy.Allows(call.Group) {
 		return nil
 	}
+	return call.keyForbidden()
+}
+
+// keyForbidden refuses a request for a model that its key may not use.
+func (call *request) keyForbidden() *protocol.Failure {
 	return call.Reject("key", &protocol.Failure{
 		Status: http.StatusForbidden,
 		Reason: "this API key may not use that model: see /v1/models",
 	})
+}
+
+// skipsKeyGroups reports whether a request is a health check of a group that its key may not use.
+// Without input, it passes as it would without a key.
+func (c *checker) skipsKeyGroups() bool {
+	call := c.call
+	grpcCheck := call.GRPC && call.Info.ServerPath != "/ping" // the other paths for POST are gRPC methods
+	hasInput := isUpgrade(c.r) || (call.Length != 0 && !grpcCheck)
+	return call.Info.HealthCheck && !hasInput && !call.keyPolicy.Allows(call.Group)
 }
 
 // defaultToKeyGroup sends a request that names no model to the first group that its key may use,
@@ -207,7 +231,7 @@ func (c *checker) admitKey() *protocol.Failure {
 	}
 
 	if call.keyClient != nil {
-		return nil // it was admitted before it started over
+		return nil // it was admitted as an upload, or before it started over
 	}
 
 	const rated = true

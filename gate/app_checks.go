@@ -158,9 +158,8 @@ func (c *checker) detectSupport() (bool, *protocol.Failure) {
 		return isRenderOnly(body), nil
 	}
 
-	// Any other request is known by its path. Denies only reports whether one of the rules matches.
-	listed := supportRequests.Denies(c.r.Method, call.Info.ServerPath)
-	return listed, nil
+	// Any other request is known by its path.
+	return c.r.Method != http.MethodOptions && supportRequests.Matches(c.r.Method, call.Info.ServerPath), nil
 }
 
 // isRenderOnly reports whether an Ollama chat request only renders its prompt. It must also ask for
@@ -186,7 +185,10 @@ func (c *checker) routeLikeApp() *protocol.Failure {
 	// If the application gate has renamed the model, the alias selects the route. renameModel then
 	// enforces that route's model.
 	i := routeFor(call.byModel, app.alias)
-	aliasHasRoute := app.alias != "" && i >= 0 && call.byModel[i].ServedModel != ""
+	renames := func(route Route) bool {
+		return route.ServedModel != "" || c.shared.Cluster.Kind(route.Group).NamesItsModel
+	}
+	aliasHasRoute := app.alias != "" && i >= 0 && renames(call.byModel[i])
 	if aliasHasRoute {
 		call.setRoute(call.byModel[i], c.r)
 		call.Alias = app.alias

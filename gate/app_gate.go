@@ -168,7 +168,7 @@ func (a *AppGate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	defer a.requests.Add(-1)
 
 	if !a.awaitReady(r.Context()) {
-		writeFailure(w, r, new(exchange.Exchange), &protocol.Failure{
+		writeFailure(w, r, &request{Exchange: new(exchange.Exchange)}, &protocol.Failure{
 			Status: http.StatusServiceUnavailable,
 			Code:   "no_routes",
 			Reason: "the application gate has not reached any member of its cluster yet: see its log",

@@ -18,7 +18,8 @@ import (
 // for a key's name, and finds the options of that name in its table. Its attempts then say which
 // limits it has applied, and a member holds those attempts only to a ceiling.
 
-// identifyKey is authenticate for an application gate. It refuses no key: the members do.
+// identifyKey is authenticate for an application gate. It leaves the refusal of a key to the
+// members, except for an upload, which it would have to store first.
 func (c *checker) identifyKey() *protocol.Failure {
 	app := c.cfg.app
 	if app == nil {
@@ -33,22 +34,27 @@ func (c *checker) identifyKey() *protocol.Failure {
 	call := c.call
 	keys := offeredKeys(c.r)
 	limitsNeedName := len(options) > 0 || c.admission.countsRequests()
-	if len(keys) > 0 && !limitsNeedName {
+	if len(keys) > 0 && !limitsNeedName && !call.isUpload() {
 		// Only logs and metrics need the name, so the request does not wait for the lookup.
 		call.unnamedKeys = keys
 		c.lookUpKeyName(c.r.Context(), call, 0)
 		return nil
 	}
+	checked := len(keys) == 0
 	if len(keys) > 0 {
-		name, failure := c.client.AwaitKeyName(c.r.Context(), call.Exchange, keys)
+		name, answered, failure := c.client.AwaitKeyName(c.r.Context(), call.Exchange, keys)
 		if failure != nil {
 			return failure
 		}
+		checked = answered
 		call.appKeyName = name
 		call.keyUnknown = call.appKeyName == ""
 		call.keyPolicy = app.policies.Policy(call.appKeyName)
 	}
 	call.lacksKey = call.appKeyName == ""
+	if call.lacksKey && checked && call.isUpload() {
+		return call.Unauthorized()
+	}
 	return nil
 }
 

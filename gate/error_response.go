@@ -71,8 +71,15 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 		header.Set(protocol.HeaderReason, failure.Reason)
 	}
 
-	call.setFailureHeaders(header, r, failure)
-	writeFailure(w, r, call.Exchange, failure)
+	call.setFailureHeaders(header, failure)
+	if failure.Status == http.StatusUnauthorized {
+		header.Set("WWW-Authenticate", g.challenge(call, r))
+	}
+	allowOrigin(header, r)
+	if call.app == nil && g.passPreflight(w, r) {
+		return
+	}
+	writeFailure(w, r, call, failure)
 }
 
 // failureFor returns the failure that explains an error of the checks or of the reverse proxy. If
@@ -83,6 +90,8 @@ func (call *request) failureFor(err error) (failure *protocol.Failure, clientLef
 		// The gate has aborted the upload, so err only says that the server got an incomplete
 		// request.
 		return call.Body.Refusal.Load(), false
+	case call.forbiddenMessage.Load():
+		return call.keyForbidden(), false
 	case errors.As(err, &failure):
 		return failure, false
 	case call.Slow.Load():
@@ -102,9 +111,8 @@ func (call *request) failureFor(err error) (failure *protocol.Failure, clientLef
 }
 
 // setFailureHeaders tells a client whether and when to retry.
-func (call *request) setFailureHeaders(header http.Header, r *http.Request, failure *protocol.Failure) {
+func (call *request) setFailureHeaders(header http.Header, failure *protocol.Failure) {
 	limited := failure.Status == http.StatusTooManyRequests
-	unauthorized := failure.Status == http.StatusUnauthorized
 
 	header.Set("Cache-Control", "no-store")
 	if limited || failure.Status == http.StatusServiceUnavailable {
@@ -118,26 +126,17 @@ func (call *request) setFailureHeaders(header http.Header, r *http.Request, fail
 	if longWait || clientside.Exhausted(call.Exchange) {
 		header.Set(protocol.HeaderShouldRetry, "false")
 	}
-	if unauthorized {
-		header.Set("WWW-Authenticate", "Bearer")
-	}
-
-	// Without CORS headers, a browser reports only a network error.
-	if r.Header.Get("Origin") != "" && (limited || unauthorized) {
-		header.Set("Access-Control-Allow-Origin", "*")
-		header.Set("Access-Control-Expose-Headers", "Retry-After, "+protocol.HeaderShouldRetry)
-	}
 }
 
 // writeFailure uses the error format that the client expects: that of gRPC, or of its HTTP API.
-func writeFailure(w http.ResponseWriter, r *http.Request, call *exchange.Exchange, failure *protocol.Failure) {
-	message := failureMessage(call, failure)
+func writeFailure(w http.ResponseWriter, r *http.Request, call *request, failure *protocol.Failure) {
+	message := failureMessage(call.Exchange, failure)
 	header := w.Header()
 
 	// gRPC has its status in the headers when nothing else follows.
 	if call.GRPC {
 		header.Set("Content-Type", "application/grpc")
-		header.Set("Grpc-Status", strconv.Itoa(int(grpcCode(failure))))
+		header.Set("Grpc-Status", strconv.Itoa(int(grpcCode(failure, call.isGRPCStream()))))
 		header.Set("Grpc-Message", url.PathEscape(message))
 		w.WriteHeader(http.StatusOK)
 		return
@@ -169,9 +168,12 @@ func failureMessage(call *exchange.Exchange, failure *protocol.Failure) string {
 	return message
 }
 
-// grpcCode returns a failure's gRPC status. It is UNAVAILABLE, which clients retry by themselves,
-// only if the request did not start.
-func grpcCode(failure *protocol.Failure) codes.Code {
+// grpcCode returns a failure's gRPC status. Clients retry UNAVAILABLE by themselves, so a unary call
+// gets that only if it did not start. A lost stream always does, so that its client reconnects.
+func grpcCode(failure *protocol.Failure, isStream bool) codes.Code {
+	if failure.Started && isStream {
+		return codes.Unavailable
+	}
 	if failure.Started {
 		return codes.Aborted
 	}

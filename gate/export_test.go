@@ -41,7 +41,7 @@ func (g *Gate) Stopping() bool {
 
 // RememberAlias records that the servers of a group do not list a model.
 func (g *Gate) RememberAlias(group, model string) {
-	g.lookups.set(lookupKey{group, model}, false)
+	g.lookups.set(lookupKey{group, model}, lookupResult{})
 }
 
 // Current returns the gate for the current settings.

@@ -333,7 +333,7 @@ func TestFleet_BaseURL(t *testing.T) {
 		f.expect("POST /m/fraud/v1/embeddings", `{"model":"chat"}`, "404")
 		f.expect("POST /m/nobody/predict", `{}`, "404")
 		f.expect("POST /predict", `{}`, "404", protocol.HeaderModel, "nobody")
-		f.expect("POST /m/chat/predict", `{}`, "403")
+		f.expect("POST /m/chat/churn", `{}`, "403")
 		f.expect("POST /m/chat/sleep", `{}`, "403")
 		f.expect("POST /m/chat/../churn/predict", `{}`, "403")
 		f.expect("POST /m/chat/v1/score", `{}`, "403")

@@ -7,6 +7,7 @@ import (
 	"compress/gzip"
 	"compress/zlib"
 	"encoding/binary"
+	"fmt"
 	"io"
 	"slices"
 	"strings"
@@ -73,19 +74,21 @@ func (c *checker) messageStart() []byte {
 
 // decompressStart returns the start of a compressed message, of which the rest may be missing.
 func decompressStart(encoding string, compressed []byte) []byte {
-	var content io.Reader
-	var err error
-	switch strings.ToLower(encoding) {
-	case "gzip":
-		content, err = gzip.NewReader(bytes.NewReader(compressed))
-	case "deflate":
-		content, err = zlib.NewReader(bytes.NewReader(compressed))
-	default:
-		return nil
-	}
+	content, err := decompressMessage(encoding, bytes.NewReader(compressed))
 	if err != nil {
 		return nil
 	}
 	start, _ := io.ReadAll(io.LimitReader(content, maxMessageStart)) // it fails where the input ends
 	return start
+}
+
+// decompressMessage returns the content of a compressed message.
+func decompressMessage(encoding string, compressed io.Reader) (io.Reader, error) {
+	switch strings.ToLower(encoding) {
+	case "gzip":
+		return gzip.NewReader(compressed)
+	case "deflate":
+		return zlib.NewReader(compressed)
+	}
+	return nil, fmt.Errorf("unknown gRPC encoding %.20q", encoding)
 }

@@ -27,6 +27,11 @@ func (c *checker) inspect() *protocol.Failure {
 		return nil
 	}
 
+	// The gate does not know what the fields of a model's own API mean, so it refuses none.
+	if call.Info.DeclaredStateless && !call.knownInference && !readingBegun && !storeNeedsBody {
+		c.tolerant = true
+	}
+
 	// A member's request is not refused here. Its attempt at the server reports the failure.
 	failure := c.readBody(nil)
 	if failure != nil && !call.Trusted() {

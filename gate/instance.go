@@ -32,6 +32,8 @@ type Instance struct {
 	// Authorization returns the header that replaces a key of Settings.APIKeys. It may be nil, or
 	// return "".
 	Authorization func() string
+	// KeyHeader returns the name of that header. If it is nil, the name is Authorization.
+	KeyHeader func() string
 	// Capacity is how many requests it runs at once. If it is 0, the gate asks the server, if one
 	// of its Kind can tell.
 	Capacity int
@@ -84,6 +86,7 @@ func internalInstances(instances []Instance) []serverside.Instance {
 			RewriteHost:      instance.RewriteHost,
 			SurvivesDemotion: instance.SurvivesDemotion,
 			Authorization:    instance.Authorization,
+			KeyHeader:        instance.KeyHeader,
 			Capacity:         instance.Capacity,
 			Weight:           instance.Weight,
 			Version:          instance.Version,

@@ -32,7 +32,9 @@ type jobSearch struct {
 // errNextGroup ends a request's turn at a group. No client sees it.
 var errNextGroup = &protocol.Failure{Status: http.StatusNotFound, Reason: "the group does not have the job"}
 
-// asksAboutJob reports whether a request has no model and no body, and has an ID in its path.
+// asksAboutJob reports whether a request has no model and no body, and has an ID in its path. The
+// handshake of a realtime API counts too: its client may name the model only in a message, and a
+// server without that API refuses the handshake.
 func (c *checker) asksAboutJob() bool {
 	call := c.call
 	method := c.r.Method
@@ -40,7 +42,10 @@ func (c *checker) asksAboutJob() bool {
 	if call.Length != 0 || call.Info.ModelName != "" || call.Info.Stateless {
 		return false
 	}
-	if method == http.MethodOptions || isUpgrade(c.r) || hintInPath(path) != "" {
+	if isUpgrade(c.r) {
+		return inference.Session(method, path)
+	}
+	if method == http.MethodOptions || hintInPath(path) != "" {
 		return false
 	}
 	return inference.Job(method, path) ||

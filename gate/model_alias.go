@@ -4,9 +4,11 @@ package gate
 
 import (
 	"bytes"
+	"cmp"
 	"io"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/tidwall/gjson"
@@ -26,8 +28,14 @@ const lookupPause = 50 * time.Millisecond
 // alias.
 func (c *checker) renameModel() *protocol.Failure {
 	call := c.call
+	if call.GRPC {
+		return nil
+	}
+	if call.Info.ModelName != "" || call.hasAppAlias() {
+		call.route.ServedModel = cmp.Or(c.serversOwnName(), call.route.ServedModel)
+	}
 	served := call.route.ServedModel
-	if served == "" || call.GRPC {
+	if served == "" {
 		return nil
 	}
 
@@ -56,6 +64,34 @@ func (c *checker) renameModel() *protocol.Failure {
 		return nil
 	}
 	return c.renameInBody(served)
+}
+
+// serversOwnName returns the name that the route's servers have in place of the route's, or "". A
+// fleet cannot give its name for a model to every kind of server. If such a server lists just one
+// model, for which there is no route, that is the one.
+func (c *checker) serversOwnName() string {
+	call := c.call
+	assumed := cmp.Or(call.route.ServedModel, call.route.Model)
+	isPublic := slices.ContainsFunc(c.cfg.Routes, func(route Route) bool { return route.Model == assumed })
+	// A server may load the ID of a repository on demand, without listing it.
+	isPlain := assumed != "" && !strings.ContainsAny(assumed, "*/")
+	if !isPublic || !isPlain || !c.shared.Cluster.Kind(call.Group).NamesItsModel {
+		return ""
+	}
+
+	// Once a server has listed the name, no request waits for another lookup.
+	key := lookupKey{group: call.Group, model: assumed}
+	if last, _ := c.lookups.get(key); last.listed {
+		return ""
+	}
+	if listed, _ := c.serverLists(call.route, assumed); listed {
+		return ""
+	}
+	last, _ := c.lookups.get(key)
+	if _, routed := routeNaming(c.cfg.Routes, last.only); routed {
+		return ""
+	}
+	return last.only
 }
 
 // renameInBody replaces the model in the request's body.
@@ -125,8 +161,7 @@ func (c *checker) isAlias(model string) (bool, *protocol.Failure) {
 
 	// There is a primary, but it has sent no list for the whole hold time. Cache the name as not
 	// listed, so that the next request does not wait.
-	const listed = false
-	c.lookups.set(lookupKey{group: call.Group, model: model}, listed)
+	c.lookups.set(lookupKey{group: call.Group, model: model}, lookupResult{listed: false})
 	return true, nil
 }
 

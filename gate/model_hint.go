@@ -16,6 +16,8 @@ import (
 // which may have more models than the routes know, or mean something else by the field. The gate
 // never replaces a hint.
 
+const encodedForm = "application/x-www-form-urlencoded"
+
 // routeByHint takes the route that names a model, and reports whether there is one.
 func (c *checker) routeByHint(model string) bool {
 	call := c.call
@@ -82,17 +84,18 @@ func hintIn(encoded string) string {
 // hintInBody returns the model in the JSON body or the form of a request that is not known to have
 // one, or "". The search refuses only an upload that has failed, but see lateHintCheck.
 func (c *checker) hintInBody() (string, *protocol.Failure) {
-	const encodedForm = "application/x-www-form-urlencoded"
 	call := c.call
 	if call.Length == 0 || isUpgrade(c.r) {
 		return "", nil
 	}
 
-	// Any other body of unknown length may be a stream whose client waits for the response. curl
-	// and fetch send JSON under the last two types by default.
+	// Any other body of unknown length may be a stream whose client waits for the response. But if
+	// inspect reads it anyway, the next gate gets it with a length, and must find the same route.
+	// curl and fetch send JSON under the last two types by default.
 	kind, _, _ := mime.ParseMediaType(c.r.Header.Get("Content-Type"))
 	document := kind == "application/json" || strings.HasSuffix(kind, "+json") || kind == "multipart/form-data"
-	mayBeDocument := call.Length > 0 && (kind == "" || kind == encodedForm || kind == "text/plain")
+	getsLength := call.Length > 0 || call.mayMove()
+	mayBeDocument := getsLength && (kind == "" || kind == encodedForm || kind == "text/plain")
 	if !document && !mayBeDocument {
 		return "", nil
 	}

@@ -263,5 +263,9 @@ func (g *Gate) fetchList(call *request, route Route, out *http.Request) groupLis
 	if err != nil {
 		return groupList{}
 	}
+	if call.keyPolicy.Restricts() {
+		body = g.hideModels(call, route.Group, body)
+		res.Header.Del("Content-Length")
+	}
 	return groupList{status: res.StatusCode, header: res.Header, body: body}
 }

@@ -48,6 +48,8 @@ type lookupKey struct {
 
 type lookupResult struct {
 	listed bool
+	// only is the model of a list that has just one. It is empty for any other.
+	only string
 	// at is the time of the lookup.
 	at time.Time
 }
@@ -61,20 +63,22 @@ func (l *modelLookups) get(key lookupKey) (result lookupResult, cached bool) {
 }
 
 // set records a result. It empties a cache that is full.
-func (l *modelLookups) set(key lookupKey, listed bool) {
+func (l *modelLookups) set(key lookupKey, result lookupResult) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.results == nil || len(l.results) >= maxLookups {
 		l.results = map[lookupKey]lookupResult{}
 	}
 	key.model = strings.Clone(key.model) // the cache must not keep a request's memory alive
-	l.results[key] = lookupResult{listed: listed, at: time.Now()}
+	result.at = time.Now()
+	l.results[key] = result
 }
 
 // serverLists reports whether a server of a route's group lists a model. sure is false if no server
 // has told the gate its models yet, so that listed is only a guess.
 func (c *checker) serverLists(route Route, model string) (listed, sure bool) {
-	if len(model) > maxModelBytes {
+	// A member hides from a key what it may not use, and that must not enter the cache.
+	if len(model) > maxModelBytes || !c.keyMayRun(c.call, route.Group, model) {
 		return false, true
 	}
 
@@ -100,19 +104,18 @@ func (c *checker) serverLists(route Route, model string) (listed, sure bool) {
 	}
 	list := c.sharedList(route, timeout)
 	noResponse := list.status == 0 || list.status == http.StatusServiceUnavailable
-	listed = last.listed
 	switch {
 	case list.status == http.StatusOK:
-		listed = listsModel(list.body, model)
+		last = lookupResult{listed: listsModel(list.body, model), only: onlyModel(list.body)}
 	case list.refused():
 		// The server rejects this client's credentials, and will refuse its request too, so there
 		// is no point in waiting. That says nothing for other clients, so it is not cached.
-		return listed, true
+		return last.listed, true
 	case noResponse && !hasEarlierResult:
 		return false, false
 	}
-	c.lookups.set(key, listed)
-	return listed, true
+	c.lookups.set(key, last)
+	return last.listed, true
 }
 
 // poolLists reports whether a server of a group's pool lists a model, and whether any has reported
@@ -194,4 +197,13 @@ func listsModel(list []byte, model string) bool {
 	// SGLang selects an adapter as BASE:ADAPTER.
 	base, adapter, _ := strings.Cut(model, ":")
 	return adapter != "" && names[base] && names[adapter]
+}
+
+// onlyModel returns the model in a response to GET /v1/models that has just one, or else "".
+func onlyModel(list []byte) string {
+	entries := openAIList.entries(list)
+	if len(entries) != 1 || len(openAIList.nameOf(entries[0])) > maxModelBytes {
+		return ""
+	}
+	return strings.Clone(openAIList.nameOf(entries[0]))
 }

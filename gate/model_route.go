@@ -88,11 +88,12 @@ func ownRoute(routes []Route, matched Route, model string) Route {
 }
 
 // reservedElsewhere reports whether a group's model is meant for other clients: some route names
-// it, but none of the routes that match this request's host and path.
+// it, but none of the routes that match this request's host and path. At a base URL, that may also
+// be a route to another group, whose model this group's servers have too.
 func (g *Gate) reservedElsewhere(call *request, group, model string) bool {
 	namesModel := func(route Route) bool {
-		inGroup := cmp.Or(route.Group, g.cfg.Group) == group
-		return inGroup && (route.names(model) || route.names(adapterOf(model)))
+		counts := call.base != "" || cmp.Or(route.Group, g.cfg.Group) == group
+		return counts && (route.names(model) || route.names(adapterOf(model)))
 	}
 	if namesModel(call.route) || slices.ContainsFunc(call.byModel, namesModel) {
 		return false
@@ -262,9 +263,9 @@ func (call *request) mayNameModel(r *http.Request) bool {
 	}
 
 	// Known inference requests name a model whatever their content type, which may be a form. Other
-	// API requests do so only in JSON. Text Embeddings Inference has no such field.
+	// API requests do so only in JSON.
 	path := call.Info.ServerPath
-	if path == "/embed" || strings.HasPrefix(path, "/embed_") {
+	if hasNoModelField(path) {
 		return false
 	}
 	if call.knownInference || call.Info.Dialect == dialect.Responses || strings.HasPrefix(path, "/v1/images/") {
@@ -272,4 +273,9 @@ func (call *request) mayNameModel(r *http.Request) bool {
 	}
 	isJSON := strings.HasPrefix(r.Header.Get("Content-Type"), "application/json")
 	return isJSON && call.owners == nil && (strings.HasPrefix(path, "/v1/") || path == "/invocations")
+}
+
+// hasNoModelField reports whether a path belongs to Text Embeddings Inference's own API.
+func hasNoModelField(path string) bool {
+	return path == "/embed" || strings.HasPrefix(path, "/embed_") || path == "/similarity" || path == "/decode"
 }

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/apikeys"
@@ -50,7 +51,12 @@ type request struct {
 	reply *reply
 	// keyPolicy is nil unless the request's API key has options.
 	keyPolicy *apikeys.Policy
-	// appKeyName is that key's name, if an application gate has looked it up. Unlike KeyName, it does
+	// keyless is set if a member has found no key that is valid for the request's group. Only a few
+	// requests pass without one.
+	keyless bool
+	// forbiddenMessage is set if checkMessages has aborted the request.
+	forbiddenMessage atomic.Bool
+	// appKeyName is the key's name, if an application gate has looked it up. Unlike KeyName, it does
 	// not prove that the key is still valid.
 	appKeyName string
 	// keyUnknown is set if that lookup has found no name.
@@ -78,6 +84,9 @@ type request struct {
 	transport http.RoundTripper
 	// rewriteIDs is that transport's step for a streamed response. It may be nil.
 	rewriteIDs stream.Step
+
+	// messages is the body of the response to a client's gRPC call, or nil.
+	messages *wholeMessages
 
 	// tokens is the response's usage.
 	tokens usage.Counts
@@ -204,11 +213,12 @@ func senderOf(header http.Header) exchange.Sender {
 
 // isGRPC reports whether a request is gRPC, which needs HTTP/2. gRPC-Web is ordinary HTTP.
 func isGRPC(r *http.Request) bool {
-	rest, ok := strings.CutPrefix(r.Header.Get("Content-Type"), "application/grpc")
-	if !ok || r.ProtoMajor != 2 {
-		return false
-	}
-	return rest == "" || rest[0] == '+' || rest[0] == ';'
+	return r.ProtoMajor == 2 && isGRPCType(r.Header.Get("Content-Type"))
+}
+
+func isGRPCType(contentType string) bool {
+	rest, ok := strings.CutPrefix(contentType, "application/grpc")
+	return ok && (rest == "" || rest[0] == '+' || rest[0] == ';')
 }
 
 // isIdempotent reports whether HTTP allows a request to run twice, by its method or by its

@@ -3,6 +3,7 @@
 package gate
 
 import (
+	"fmt"
 	"maps"
 	"net/http"
 	"net/http/httputil"
@@ -44,6 +45,10 @@ func (g *Gate) rewrite(proxied *httputil.ProxyRequest) {
 		}
 	}
 	g.cfg.setForwarded(in, out.Header, call.Trusted())
+	call.describeURL(in.Header, out.Header)
+	if call.hidesModels() {
+		out.Header.Del("Accept-Encoding") // the gate reads the response
+	}
 	out.Header.Del("Expect") // the client gets 100 Continue when its body is read
 
 	// Share the map of trailers, which so far has only the announced names. upload.Read drops the
@@ -55,6 +60,9 @@ func (g *Gate) rewrite(proxied *httputil.ProxyRequest) {
 	// cannot parse.
 	out.URL.Opaque = ""
 	out.URL.RawQuery = in.URL.RawQuery
+	if call.keyless {
+		out.URL.RawQuery = "" // a server with one handler for all requests would take it as input
+	}
 	if call.pathChanged {
 		out.URL.Path = call.Info.ServerPath
 		out.URL.RawPath = ""
@@ -73,6 +81,7 @@ func (g *Gate) rewriteResponse(call *request, res *http.Response) {
 	// From here on, only a stream that can be resumed needs the request's body.
 	call.originalBody = nil
 	call.selectSubprotocol(res)
+	call.restoreBase(res)
 	events := stream.New(call.Exchange, res, call.reply.writeNow)
 	if resumable := clientside.Resume(call.Exchange, events); !resumable {
 		call.Body.Release()
@@ -81,6 +90,7 @@ func (g *Gate) rewriteResponse(call *request, res *http.Response) {
 	if events == nil { // the response is no stream
 		call.readUsage(res)
 		call.restoreAlias(res)
+		call.watchGRPC(res)
 		return
 	}
 
@@ -210,12 +220,15 @@ func keepPath(u *url.URL) {
 		return
 	}
 
-	// As Opaque, this path would be sent as an authority. Encode each segment so that net/http
-	// accepts it as RawPath.
-	segments := strings.Split(u.RawPath, "/")
-	for i, segment := range segments {
-		decoded, _ := url.PathUnescape(segment) // net/http has validated it
-		segments[i] = url.PathEscape(decoded)
+	// As Opaque, this path would be sent as an authority. Encode the bytes that net/http does not
+	// accept in RawPath, and no others.
+	var encoded strings.Builder
+	for _, b := range []byte(u.RawPath) {
+		if b > '~' || strings.IndexByte("\"#<>\\^`{|}", b) >= 0 {
+			fmt.Fprintf(&encoded, "%%%02X", b)
+		} else {
+			encoded.WriteByte(b)
+		}
 	}
-	u.RawPath = strings.Join(segments, "/")
+	u.RawPath = encoded.String()
 }

@@ -43,6 +43,7 @@ func (g *Gate) serve(w http.ResponseWriter, original *http.Request, from handove
 
 	// The reverse proxy panics to cut a response, which leaves complete unset.
 	complete := false
+	defer call.endLostGRPC()
 	defer func() {
 		clientWaiting := original.Context().Err() == nil
 		g.done(call, r, complete, clientWaiting)
@@ -166,10 +167,14 @@ func (g *Gate) RoundTrip(out *http.Request) (*http.Response, error) {
 		forward = g.server.Forward
 	}
 	res, err := forward(call.Exchange, out)
-	if err == nil {
-		g.rewriteResponse(call, res)
+	if err != nil {
+		return nil, err
 	}
-	return res, err
+	if err := g.hideInResponse(call, res); err != nil {
+		return nil, err
+	}
+	g.rewriteResponse(call, res)
+	return res, nil
 }
 
 // done ends an exchange. complete is set unless its response was cut, and clientWaiting if its

@@ -164,13 +164,13 @@ func TestFleet_OnlyUnaryGRPCRunsTwice(t *testing.T) {
 		}
 		tellFirstMessage(node, group, w, r)
 	}
-	const aborted = "10"
+	const unavailable = "14"
 	eachEntry(t, server, func(f *fleet) {
 		if got := f.call("/team.Churn/Score", framed(0, []byte("abc")), false); got != "churn 3" {
 			f.t.Errorf("the unary call got %q", got)
 		}
 		f.expectServers("the unary call", 2)
-		if got := f.call("/team.Churn/Watch", framed(0, []byte("abc")), true); got != aborted {
+		if got := f.call("/team.Churn/Watch", framed(0, []byte("abc")), true); got != unavailable {
 			f.t.Errorf("the stream got %q", got)
 		}
 		if seen := f.takeSeen(); len(seen) != 1 {

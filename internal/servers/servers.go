@@ -35,6 +35,11 @@ type Kind struct {
 	NoActingTools bool
 	// WebPage is set if the server has a chat page that it serves without a key.
 	WebPage bool
+	// LoadsAnyModel is set if the server runs whichever model a request names, from a directory that
+	// it may share with other servers.
+	LoadsAnyModel bool
+	// NamesItsModel is set if the server chooses its model's name, and may refuse any other.
+	NamesItsModel bool
 	// UsageOnRequest is set if its chat and completion streams count tokens only with
 	// stream_options.include_usage.
 	UsageOnRequest bool
@@ -219,6 +224,7 @@ var table = []Kind{
 		StoresNothing:  true,
 		NoActingTools:  true,
 		LocalHostOnly:  true,
+		LoadsAnyModel:  true,
 		Init: Init{
 			ProbePath: chatPath, BlindCanary: true, NeedsModel: true, AddressVariable: "OLLAMA_HOST", Vulkan: true,
 			CacheDir: "/root/.ollama/models", CacheVariable: "OLLAMA_MODELS",
@@ -239,7 +245,7 @@ var table = []Kind{
 	{Name: "torchserve", GRPC: GRPCPort{Port: "7070", HTTPPort: "8080"}, Init: Init{ProbePath: "/ping"}},
 	{Name: "rayserve", Init: Init{ProbePath: "/-/healthz", CustomRoutes: true}},
 	{Name: "oip", Init: Init{ProbePath: oipReadyPath, BlindCanary: true}},
-	{Name: "openai", OpenAI: true, Init: Init{ProbePath: chatPath, BlindCanary: true}},
+	{Name: "openai", OpenAI: true, NamesItsModel: true, Init: Init{ProbePath: chatPath, BlindCanary: true}},
 	{Name: "grpc-health", Generic: true},
 	{Name: "http", Generic: true},
 	{Name: "tcp", Generic: true},

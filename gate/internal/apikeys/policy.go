@@ -29,6 +29,9 @@ func (p *Policy) Allows(group string) bool {
 	return p == nil || p.groups == nil || slices.Contains(p.groups, group)
 }
 
+// Restricts reports whether the keys may use only some groups. p may be nil.
+func (p *Policy) Restricts() bool { return p != nil && p.groups != nil }
+
 // withOptions splits a line into an entry and the options that follow it, before any comment.
 var withOptions = regexp.MustCompile(`^([^#]*?[^\s:=#](?:\s*[:=]\s*|\s+)[^\s:=]\S*)((?:\s+[a-z]+=\S*)+)(?:\s+#.*)?$`)
 

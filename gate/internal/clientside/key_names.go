@@ -68,25 +68,26 @@ const (
 )
 
 // AwaitKeyName is KeyName for a request whose limits depend on the name. While no member can be
-// reached, it waits for up to the hold time, as the request would have to anyway.
+// reached, it waits for up to the hold time, as the request would have to anyway. answered is set
+// if a member has checked the keys.
 func (g *Gate) AwaitKeyName(
 	ctx context.Context,
 	request *exchange.Exchange,
 	keys []string,
-) (string, *protocol.Failure) {
+) (name string, answered bool, _ *protocol.Failure) {
 	holdTime := g.cfg.Limits.HoldTime
 	for {
 		name, outcome := g.lookUpKey(ctx, request.Group, keys)
 		if name != "" || outcome != lookupUnreachable {
-			return name, nil
+			return name, outcome == lookupAnswered && ctx.Err() == nil, nil
 		}
 		if time.Since(request.Began) >= holdTime {
 			timedOut := g.cfg.Cluster.Primary(request.Group).TimeoutReason(holdTime)
-			return "", unavailable("the model server cannot be reached; " + timedOut)
+			return "", false, unavailable("the model server cannot be reached; " + timedOut)
 		}
 		clientWaits := retry.Sleep(ctx, holdPoll) == nil
 		if !clientWaits {
-			return "", nil // the request ends like any other whose client has left
+			return "", false, nil // the request ends like any other whose client has left
 		}
 	}
 }

@@ -66,6 +66,8 @@ type Fields struct {
 	values    [fieldCount]value
 	pinned    bool
 	forbidden bool
+	// name is the last string in a field "name".
+	name string
 	// spans locate the fields that raw returns.
 	spans [len(spanNames)][2]int
 
@@ -139,6 +141,9 @@ func (f *Fields) add(field jsonscan.Field) error {
 	name := jsonscan.View(field.Name).Str
 	is := func(known string) bool { return strings.EqualFold(name, known) }
 	f.pinned = f.pinned || slices.ContainsFunc(pinningFields, is) && string(field.Value) != "null"
+	if value := jsonscan.View(field.Value); is("name") && value.Type == gjson.String {
+		f.name = strings.Clone(value.Str)
+	}
 	if i := slices.Index(spanNames[:], name); i >= 0 {
 		f.spans[i] = [2]int{field.Offset, field.End}
 	}
@@ -182,6 +187,20 @@ func (f *Fields) Model() (string, error) {
 		return "", f.form.err
 	}
 	return f.form.model, nil
+}
+
+// Name returns the field "name" as Ollama reads it, which may stand for the model.
+func (f *Fields) Name() string { return f.name }
+
+// CheckFormType returns an error for a Content-Type under which a server may find a form, although
+// NewFields does not.
+func CheckFormType(contentType string) error {
+	kind, params, _ := mime.ParseMediaType(contentType)
+	scanned := kind == "multipart/form-data" && params["boundary"] != ""
+	if !scanned && strings.Contains(strings.ToLower(contentType), "multipart/") {
+		return &Error{"the Content-Type of a form must be multipart/form-data, with one boundary"}
+	}
+	return nil
 }
 
 // OneModel returns the model that the values of a query parameter agree on.

@@ -3,11 +3,10 @@
 package reqinfo
 
 import (
-	"bufio"
 	"bytes"
 	"mime"
-	"net/textproto"
 	"slices"
+	"strings"
 
 	"github.com/hastate/hastate/gate/internal/jsonscan"
 )
@@ -202,7 +201,7 @@ func (s *formScanner) scanHeader() bool {
 	}
 
 	// Leave the last line break pending: in a part without content, it belongs to the delimiter.
-	isModel := fieldName(header) == "model"
+	isModel := isModelField(header)
 	s.valueStart = s.offset + int64(end)
 	s.consume(end - len(s.newline))
 	copy(s.pending, s.newline) // headers may end in a bare LF even if the boundaries do not
@@ -226,15 +225,36 @@ func headerEnd(text []byte, from int) int {
 	return -1
 }
 
-// fieldName returns the name that the headers of a part give it, or "".
-func fieldName(header []byte) string {
-	lines := bufio.NewReaderSize(bytes.NewReader(header), len(header))
-	fields, _ := textproto.NewReader(lines).ReadMIMEHeader() // the server judges malformed headers
-	kind, params, _ := mime.ParseMediaType(fields.Get("Content-Disposition"))
-	if kind != "form-data" {
-		return ""
+// isModelField reports whether a server may take a part with these headers for the field "model".
+// Starlette accepts any disposition, such as attachment, and the last of several headers or names.
+func isModelField(header []byte) bool {
+	unfolded := strings.NewReplacer("\n ", " ", "\n\t", " ", "\r", "").Replace(string(header))
+	for line := range strings.Lines(unfolded) {
+		name, value, _ := strings.Cut(line, ":")
+		if strings.EqualFold(strings.TrimSpace(name), "Content-Disposition") && dispositionNamesModel(value) {
+			return true
+		}
 	}
-	return params["name"]
+	return false
+}
+
+func dispositionNamesModel(value string) bool {
+	_, params, err := mime.ParseMediaType(value)
+	if params["name"] == "model" {
+		return true
+	}
+	if err == nil && !strings.Contains(strings.ToLower(value), "name*") {
+		return false
+	}
+
+	// Python also reads a malformed value, and may ignore name*, which Go prefers.
+	for param := range strings.SplitSeq(value, ";") {
+		key, text, _ := strings.Cut(param, "=")
+		if strings.EqualFold(strings.TrimSpace(key), "name") && strings.Trim(text, "\" \t\n") == "model" {
+			return true
+		}
+	}
+	return false
 }
 
 // consume drops n pending bytes, and keeps those that belong to a model's name.

@@ -40,6 +40,7 @@ func applyEdits(body string, edits []buffer.Edit) string {
 }
 
 // modelsOf returns the model fields that mime/multipart finds, and whether the form is well formed.
+// Other servers find more in a part with an unusual Content-Disposition, which does not count as such.
 func modelsOf(body string) (models []string, valid bool) {
 	form := multipart.NewReader(strings.NewReader(body), "B")
 	for {
@@ -52,8 +53,12 @@ func modelsOf(body string) (models []string, valid bool) {
 		if err != nil {
 			return models, false
 		}
-		if field.FormName() == "model" {
+		dispositions := field.Header["Content-Disposition"]
+		switch {
+		case field.FormName() == "model":
 			models = append(models, string(value))
+		case slices.ContainsFunc(dispositions, dispositionNamesModel):
+			return models, false
 		}
 	}
 }

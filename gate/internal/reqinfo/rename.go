@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"encoding/json"
 	"mime"
-	"mime/multipart"
 	"strings"
 
 	"github.com/hastate/hastate/gate/internal/jsonscan"
@@ -49,9 +48,7 @@ func formWithModel(body []byte, boundary, model string) []byte {
 		if i == 0 || !found || len(value) > jsonscan.MaxToken {
 			continue
 		}
-		alone := bytes.Join([][]byte{nil, raw, []byte("--")}, delimiter)
-		part, err := multipart.NewReader(bytes.NewReader(alone), boundary).NextRawPart()
-		if err == nil && part.FormName() == "model" {
+		if isBoundary, _ := endsPart(raw); isBoundary && isModelField(header) {
 			parts[i] = []byte(string(header) + "\r\n\r\n" + model + "\r\n")
 		}
 	}

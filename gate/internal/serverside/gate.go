@@ -43,13 +43,14 @@ func New(cfg *exchange.Config, instances []Instance, warming warm.Limits, overlo
 
 	var addresses []upstream.Server
 	for _, instance := range instances {
-		g.servers[instance.Group] = &Server{
-			Instance:       g.untilRetired(instance),
+		server := &Server{
 			gate:           g,
 			aborts:         aborts.New(instance.Kind),
 			capacityWanted: make(chan struct{}, 1),
 			slots:          newSlots(instance),
 		}
+		server.Instance = server.untilRetired(instance)
+		g.servers[instance.Group] = server
 		addresses = append(addresses, upstream.Server{
 			Address:     instance.Address,
 			GRPCAddress: instance.GRPCAddress,
@@ -70,10 +71,12 @@ func New(cfg *exchange.Config, instances []Instance, warming warm.Limits, overlo
 }
 
 // untilRetired wraps an instance so that it has no lease during Quiesce, and is unusable once a
-// reload has passed it to the next process.
-func (g *Gate) untilRetired(live Instance) Instance {
+// reload has passed it to the next process. If it keeps its role, its running attempts go on.
+func (s *Server) untilRetired(live Instance) Instance {
 	// After a reload, the old process follows the routes of the new one.
+	g := s.gate
 	retired := g.cfg.Cluster.Following
+	knowsLease := func() bool { return !retired() || s.keepsRole.Load() }
 
 	wrapped := live
 	wrapped.Ready = func() bool {
@@ -84,10 +87,10 @@ func (g *Gate) untilRetired(live Instance) Instance {
 		return epoch, ok && !g.quiesced.Load() && !retired()
 	}
 	wrapped.Holds = func(epoch uint64) bool {
-		return !retired() && live.Holds(epoch)
+		return knowsLease() && live.Holds(epoch)
 	}
 	wrapped.AwaitLease = func(ctx context.Context, epoch uint64) bool {
-		return !retired() && live.AwaitLease != nil && live.AwaitLease(ctx, epoch)
+		return knowsLease() && live.AwaitLease != nil && live.AwaitLease(ctx, epoch)
 	}
 	return wrapped
 }
@@ -127,6 +130,9 @@ func (g *Gate) Check(now time.Time) {
 		}
 
 		server.observeWork(running, now)
+		if server.lostRole() {
+			server.Raise(exchange.Event{Event: attempts.LeaseEnded})
+		}
 		if server.status().Failed {
 			server.Raise(exchange.Event{Event: attempts.ServerFailed})
 		}

@@ -20,24 +20,72 @@ import (
 // Quiesce keeps all new requests from the servers until restore is called, and drains them. It
 // returns as stuck how many requests a reload would still cut. timeout returns a group's drain
 // timeout.
+//
+// If the next process takes up a server's role, the attempts under its lease need not end. They
+// pause until that process has the lease.
 func (g *Gate) Quiesce(ctx context.Context, timeout func(group string) time.Duration) (stuck int64, restore func()) {
 	var drains sync.WaitGroup
 	var wouldCut atomic.Int64
 	g.quiesced.Store(true)
 	for group, server := range g.servers {
 		server.slots.withdrawn.Add(1)
+		server.keepsRole.Store(serverkept.KeepsRoles(ctx) && server.SurvivesDemotion)
 		drains.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, timeout(group))
 			defer cancel()
 
 			// A timeout needs no handling, because the dry run counts what is left.
-			_ = server.Drain(ctx)
+			if server.keepsRole.Load() {
+				server.drainEngine(ctx)
+			} else {
+				_ = server.Drain(ctx)
+			}
 			_ = server.awaitHandover(ctx)
 			wouldCut.Add(int64(server.cutByReload()))
 		})
 	}
 	drains.Wait()
 	return wouldCut.Load(), g.endQuiesce
+}
+
+// drainEngine is Drain for a server that keeps its role. It waits only for the work of an inference
+// engine, which would delay the canary by which the next process finds the server ready, and for
+// the start of responses on the server's own stateless paths.
+func (s *Server) drainEngine(ctx context.Context) {
+	var mover sync.WaitGroup
+	defer mover.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	hasEngine := !servers.Of(s.Kind).Generic
+	if hasEngine {
+		mover.Go(func() { _ = s.Drain(ctx) })
+	}
+	_ = retry.Poll(ctx, protocol.MovePoll, func() bool {
+		drained := true
+		for _, attempt := range s.runningAttempts() {
+			request := attempt.Request
+			isOwn := attempt.Kind() == attempts.Balanced && request.Info.DeclaredStateless && !request.Info.Generates
+			switch {
+			case isOwn && request.Answered.Load():
+				s.gate.cfg.Attempts.Detach(attempt) // no other server could continue it
+			case isOwn, hasEngine && attempt.Kind() == attempts.Leased && request.Info.NeedsEngine:
+				drained = false
+			}
+		}
+		return drained
+	})
+}
+
+// lostRole reports whether a reload has kept the server's attempts, and another node has been
+// granted the group since.
+func (s *Server) lostRole() bool {
+	cfg := s.gate.cfg
+	if !s.keepsRole.Load() || !cfg.Cluster.Following() {
+		return false
+	}
+	holder := cfg.Cluster.Primary(s.Group).Holder
+	return holder != "" && holder != cfg.Node+protocol.SuccessorSuffix
 }
 
 // awaitHandover waits for the server's balanced attempts. If it is the only server, new requests are
@@ -58,8 +106,17 @@ func (s *Server) awaitHandover(ctx context.Context) error {
 }
 
 // cutByReload counts the attempts whose clients a reload could give an error.
-func (s *Server) cutByReload() int {
-	return s.Raise(exchange.Event{Event: attempts.Reloading, DryRun: true})[attempts.Cut]
+func (s *Server) cutByReload() (cut int) {
+	event := exchange.Event{Event: attempts.Reloading, DryRun: true}
+	if !s.keepsRole.Load() {
+		return s.Raise(event)[attempts.Cut]
+	}
+	for _, attempt := range s.runningAttempts() {
+		if attempt.Kind() == attempts.Balanced && attempt.Request.Owner.Handle(attempt, event) == attempts.Cut {
+			cut++
+		}
+	}
+	return cut
 }
 
 // outlivesReload reports whether KeepUnstreamed keeps an attempt.

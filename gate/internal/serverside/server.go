@@ -31,6 +31,7 @@ type Instance struct {
 	RewriteHost      bool
 	SurvivesDemotion bool
 	Authorization    func() string
+	KeyHeader        func() string
 	Capacity         int
 	Weight           float64
 	Status           func() InstanceStatus
@@ -83,6 +84,9 @@ type Server struct {
 	slots slots
 	// aborts detects responses that the server has aborted without saying so.
 	aborts *aborts.Detector
+
+	// keepsRole is set if the node's next process takes up the server's role: see Gate.Quiesce.
+	keepsRole atomic.Bool
 
 	// reportedCapacity is the capacity that the server itself reports, or 0.
 	reportedCapacity atomic.Int64
@@ -170,8 +174,13 @@ func (s *Server) authorize(header http.Header) {
 	if s.Authorization == nil {
 		return
 	}
-	if value := s.Authorization(); value != "" {
-		header.Set("Authorization", value)
+	value := s.Authorization()
+	name := "Authorization"
+	if s.KeyHeader != nil {
+		name = s.KeyHeader()
+	}
+	if value != "" {
+		header.Set(name, value)
 	}
 }
 

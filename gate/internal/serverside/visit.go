@@ -164,6 +164,7 @@ func (v *Visit) Accept(ctx context.Context, res *http.Response) {
 	// Replace the headers of gates.
 	request.Accept(ctx, v.attempt, request.Config.Node, res)
 	v.server.labelVersion(res)
+	v.server.hideAddress(res)
 	if request.FromGate() && balanced && v.placement.WantsLoad {
 		load := v.server.loadFrom(request.SenderName())
 		res.Header.Set(protocol.HeaderLoad, fmt.Sprint(load.Running, load.Own))
@@ -175,6 +176,16 @@ func (v *Visit) Accept(ctx context.Context, res *http.Response) {
 		res.Body = leasedSocket{leasedBody: body, socket: socket}
 	} else {
 		res.Body = body
+	}
+}
+
+// hideAddress turns a redirect to the server's own address, which no client reaches, into a path.
+// A server builds such a URL if it gets that address as Host.
+func (s *Server) hideAddress(res *http.Response) {
+	for _, scheme := range [...]string{"http://", "https://"} {
+		if path, isOwn := strings.CutPrefix(res.Header.Get("Location"), scheme+s.Address+"/"); isOwn {
+			res.Header.Set("Location", "/"+strings.TrimLeft(path, "/")) // "//" would begin a host
+		}
 	}
 }
 

@@ -13,3 +13,17 @@ func With(ctx context.Context) context.Context { return context.WithValue(ctx, k
 
 // In reports whether ctx comes from With. Otherwise the reload may restart a server.
 func In(ctx context.Context) bool { return ctx.Value(key{}) != nil }
+
+type rolesKey struct{}
+
+// WithRoles returns the context of such a reload whose next process can also take up the servers'
+// roles.
+func WithRoles(ctx context.Context) context.Context { return context.WithValue(ctx, rolesKey{}, true) }
+
+// WithoutRoles undoes WithRoles, for a cluster that would move the roles anyway.
+func WithoutRoles(ctx context.Context) context.Context {
+	return context.WithValue(ctx, rolesKey{}, nil)
+}
+
+// KeepsRoles reports whether ctx comes from WithRoles.
+func KeepsRoles(ctx context.Context) bool { return ctx.Value(rolesKey{}) != nil }
