@@ -108,27 +108,26 @@ func (n *Node) openGate() error {
 			return err
 		}
 		cfg.Instances = append(cfg.Instances, gate.Instance{
-			Group:         in.Group,
-			Address:       in.Address,
-			GRPCAddress:   in.GRPCAddress,
-			TLS:           secure,
-			Authorization: key.Header,
-			Kind:          in.Attach.Kind,
-			Capacity:      in.Capacity,
-			Weight:        in.Weight,
-			Status:        func() gate.InstanceStatus { return n.instanceStatus(in.Group) },
-			Version:       func() string { return n.modelVersion(in) },
-			SurvivesDemotion: in.Attach.Fence == instance.FenceGate &&
-				in.Attach.Kind != instance.KindGRPC &&
-				len(in.Attach.Hooks.Demote) == 0,
-			RewriteHost: servers.Of(in.Attach.Kind).LocalHostOnly,
+			Group:            in.Group,
+			Address:          in.Address,
+			GRPCAddress:      in.GRPCAddress,
+			TLS:              secure,
+			Authorization:    key.Header,
+			KeyHeader:        key.HeaderName,
+			Kind:             in.Attach.Kind,
+			Capacity:         in.Capacity,
+			Weight:           in.Weight,
+			Status:           func() gate.InstanceStatus { return n.instanceStatus(in.Group) },
+			Version:          func() string { return n.modelVersion(in) },
+			SurvivesDemotion: survivesDemotion(in),
+			RewriteHost:      servers.Of(in.Attach.Kind).LocalHostOnly,
 			// The holder is there before anything is served.
 			Lease:  func() (uint64, bool) { return n.gateLease(in.Group) },
-			Holds:  func(epoch uint64) bool { return n.holders[in.Group].Holds(epoch) },
+			Holds:  func(epoch uint64) bool { return n.holds(in.Group, epoch) },
 			Ready:  func() bool { return n.holders[in.Group].Awake() },
 			Warmed: func() { n.holders[in.Group].NoteWarmed() },
 			AwaitLease: func(ctx context.Context, epoch uint64) bool {
-				return n.holders[in.Group].AwaitLease(ctx, epoch)
+				return n.awaitLease(ctx, in, epoch)
 			},
 			Available: func() bool {
 				phase := n.holders[in.Group].Status().Phase
@@ -186,7 +185,7 @@ func (n *Node) tellGate(group string) func(holder.Role) {
 		if r.Paused {
 			n.gate.Paused(group)
 		} else {
-			n.gate.RoleChanged(group, r.Kind == holder.RoleStandby)
+			n.gate.RoleChanged(group, r.Kind == holder.RoleStandby && !n.keepsRole(group))
 		}
 	}
 }
@@ -200,10 +199,11 @@ func (n *Node) requestsOf(group string) holder.Requests {
 	fences := slices.ContainsFunc(n.cfg.Instances, func(in InstanceConfig) bool {
 		return in.Group == group && in.Attach.Fence == instance.FenceGate
 	})
-	return requests{gate: n.gate, group: group, fences: fences}
+	return requests{node: n, gate: n.gate, group: group, fences: fences}
 }
 
 type requests struct {
+	node   *Node
 	gate   *gate.Gate
 	group  string
 	fences bool
@@ -216,7 +216,15 @@ func (r requests) Fences() bool { return r.fences }
 func (r requests) Running() int { return r.gate.Running(r.group) }
 
 // Drained implements holder.Requests.
-func (r requests) Drained(ctx context.Context) error { return r.gate.Drained(ctx, r.group) }
+func (r requests) Drained(ctx context.Context) error {
+	if r.node.keepsRole(r.group) {
+		return nil // they go on under the next process's lease
+	}
+	if err := r.gate.Drained(ctx, r.group); err != nil {
+		return err
+	}
+	return r.node.awaitInherited(ctx, r.group)
+}
 
 // Cut implements holder.Requests.
 func (r requests) Cut() { r.gate.Cut(r.group) }

@@ -83,6 +83,7 @@ func (n *Node) instanceStatus(group string) gate.InstanceStatus {
 // work implements instance.Config.Work.
 func (n *Node) work(group string) evidence.Work {
 	work := n.gate.Work(group)
+	n.addInherited(group, &work)
 	work.Replaceable = evidence.ConditionFunc(func() bool {
 		inContact := func(node string) bool { return n.members.Answers(raft.ServerID(node)) }
 		return usable.OtherServes(n.machine.Instances(group), n.cfg.NodeID, inContact)

@@ -52,6 +52,7 @@ func (n *Node) leave(cause error) {
 	reloading := errors.Is(cause, ErrReload)
 	if reloading {
 		drain = n.reloadDrain
+		n.kept.active.Store(n.kept.planned.Load())
 	}
 	var balanced sync.WaitGroup
 	for group := range n.holders {
@@ -137,7 +138,7 @@ func (n *Node) handOff(ctx context.Context, drain func(group string) time.Durati
 	var g sync.WaitGroup
 	for group, h := range n.holders {
 		g.Go(func() {
-			err := h.Handoff(ctx, drain(group), reason)
+			err := h.Handoff(ctx, drain(group), n.releaseReason(group, reason))
 			if err != nil && !errors.Is(context.Cause(ctx), errNobodyLeft) {
 				n.log.Warn("primary handover failed: another node will take over when the lease expires",
 					"group", group,

@@ -42,6 +42,8 @@ import (
 	"github.com/hastate/hastate/internal/primary/routecheck"
 	"github.com/hastate/hastate/internal/primary/traffic"
 	"github.com/hastate/hastate/internal/process/serverlog"
+	"github.com/hastate/hastate/internal/process/sharedcount"
+	"github.com/hastate/hastate/internal/process/sharedlease"
 	"github.com/hastate/hastate/internal/security/audit"
 	"github.com/hastate/hastate/internal/storage/datadir"
 	"github.com/hastate/hastate/internal/storage/diskerr"
@@ -120,6 +122,7 @@ type Node struct {
 	gateReloader *gate.Reloader
 	stopGate     func() error
 	reloadWanted chan struct{}
+	kept         keptRoles
 
 	listener     net.Listener
 	httpListener net.Listener
@@ -282,6 +285,8 @@ func (n *Node) Run(ctx context.Context) error {
 	work, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer cancel(nil)
 	n.dir.Retry.Enable(work)
+	n.kept.leases.Store(sharedlease.FromContext(ctx))
+	n.kept.counts.Store(sharedcount.FromContext(ctx))
 	n.running.Store(true)
 	fatal := make(chan error, 1)
 	wait := n.tasks.StartNode(work, func(err error) {

@@ -36,7 +36,7 @@ func (n *Node) PrepareReload(ctx context.Context, force bool) error {
 	if n.gate == nil {
 		return nil
 	}
-	if err := n.gateReloader.Quiesce(ctx, n.stopDrain, force); err != nil {
+	if err := n.gateReloader.Quiesce(n.planKeptRoles(ctx), n.stopDrain, force); err != nil {
 		return fmt.Errorf(
 			"%w: try again, raise it with 'hactl group set', or interrupt them with 'hanode reload --force'",
 			err,
@@ -86,11 +86,12 @@ func (n *Node) detachGate(ctx context.Context) {
 	retry.PollFor(ctx, handoffTime/2, n.cfg.Profile.Commit, func() bool {
 		return !slices.ContainsFunc(n.cfg.Instances, func(in InstanceConfig) bool {
 			primary := seen.Primary(in.Group).Node
-			return (primary == "" || primary == n.cfg.NodeID) &&
+			return !n.keepsRole(in.Group) && (primary == "" || primary == n.cfg.NodeID) &&
 				slices.ContainsFunc(seen.ready(in.Group), func(id string) bool { return id != n.cfg.NodeID })
 		})
 	})
 	n.gateReloader.Follow(n.routingTable(n.gates.all()))
+	n.shareRunning()
 }
 
 // RoutingTable returns the routes for the gate of a previous process of this node, or nil if none
@@ -150,7 +151,12 @@ func (n *Node) CloseForReload() (retire func(ctx context.Context, routes func() 
 	n.gateListener = nil
 	return func(ctx context.Context, routes func() *gate.RoutingTable) (err error) {
 		if n.gate != nil {
-			err = errors.Join(n.gateReloader.Retire(ctx, routes), n.stopGate())
+			poll := func() *gate.RoutingTable {
+				n.shareRunning()
+				return routes()
+			}
+			err = errors.Join(n.gateReloader.Retire(ctx, poll), n.stopGate())
+			n.shareRunning()
 		}
 		if responses != nil {
 			err = errors.Join(err, responses.Close())

@@ -350,6 +350,11 @@ func TestReload_Refusals(t *testing.T) {
 	h, _ = r.waitWhole(t, 0)
 	stop()
 
+	// A change of the command restarts the server, which a running stream would not survive.
+	if after := r.pids(t); after != before {
+		t.Errorf("the model servers were %s and are %s", before, after)
+	}
+	r.write(t, h.id, strings.Replace(contentOf(t, r.dir, h.id), "'20'", "'21'", 1))
 	r.drain(t, 200*time.Millisecond)
 	stream := r.background(t, 160)
 	reloadNode(t, h, "did not finish or move")
@@ -359,10 +364,37 @@ func TestReload_Refusals(t *testing.T) {
 	stream = r.background(t, 300)
 	reloadNode(t, h, "", "--force")
 	if s := <-stream; s.err == nil {
-		t.Error("the previous process kept serving without a lease")
+		t.Error("a forced reload has spared a stream")
 	}
-	if after := r.pids(t); after != before {
-		t.Errorf("the model servers were %s and are %s", before, after)
+}
+
+// The streams cannot be resumed, so each runs on one server from start to end.
+func TestReload_ThePrimaryStays(t *testing.T) {
+	t.Parallel()
+	r := startReloadable(t, "gate: {resume: off}")
+	r.drain(t, 200*time.Millisecond)
+	primary, epoch := r.waitWhole(t, 0)
+
+	short := r.background(t, 300)
+	endless := r.background(t, 4000)
+	for range 2 {
+		reloadNode(t, primary, "")
+		var now *host
+		if now, epoch = r.waitWhole(t, epoch); now != primary {
+			t.Fatalf("the primary has moved from %s to %s", primary.id, now.id)
+		}
+	}
+	if s := <-short; s.err != nil || s.pieces < 300 {
+		t.Errorf("a stream got %d events through the reloads: %v", s.pieces, s.err)
+	}
+	if len(endless) > 0 {
+		t.Fatalf("a stream has ended: %v", (<-endless).err)
+	}
+
+	// The first process still relays that stream, but only under this node's lease.
+	hactl{t: t, flags: []string{"--endpoints", r.endpoints()[0]}}.says(nil, "switchover")
+	if s := <-endless; s.err == nil {
+		t.Error("an earlier process kept serving without a lease")
 	}
 }
 

@@ -6,6 +6,7 @@ package reloader
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 
@@ -28,20 +29,29 @@ func (r *Reloader) ShareCounts(ctx context.Context) context.Context {
 }
 
 func (r *Reloader) openCounts() (*sharedcount.Counts, error) {
-	file := r.Take(countsFile)
-	if file == nil {
-		// It is in memory, so that a stalled disk delays no request.
-		fd, err := unix.MemfdCreate(countsFile, unix.MFD_CLOEXEC)
-		if err != nil {
-			return nil, fmt.Errorf("create a file in memory: %w", err)
-		}
-		file = os.NewFile(uintptr(fd), countsFile)
-	}
-	defer func() { _ = file.Close() }() // nothing is written
-	if err := r.Keep(countsFile, file); err != nil {
+	file, err := r.memoryFile(countsFile)
+	if err != nil {
 		return nil, err
 	}
+	defer func() { _ = file.Close() }() // nothing is written
 
 	// Locks through the inherited descriptor would belong to all processes at once.
 	return sharedcount.Open(fmt.Sprintf("/proc/self/fd/%d", file.Fd()))
+}
+
+// memoryFile inherits or creates a file that all of the node's processes share. It is in memory, so
+// that a stalled disk delays no request.
+func (r *Reloader) memoryFile(name string) (*os.File, error) {
+	file := r.Take(name)
+	if file == nil {
+		fd, err := unix.MemfdCreate(name, unix.MFD_CLOEXEC)
+		if err != nil {
+			return nil, fmt.Errorf("create a file in memory: %w", err)
+		}
+		file = os.NewFile(uintptr(fd), name)
+	}
+	if err := r.Keep(name, file); err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	return file, nil
 }

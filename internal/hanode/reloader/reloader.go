@@ -8,7 +8,8 @@
 //
 //  1. Watch starts the new binary once only to Check its configuration. A failure refuses the
 //     reload, and the node runs on.
-//  2. The node hands over as in a stop, and Release keeps its model server running.
+//  2. The node gives up its leases, and Release keeps its model server running. The leader keeps
+//     the role of such a server for the next process. Any other role moves, as in a stop.
 //  3. Replace starts the next process, which inherits the listeners and calls Adopt. If that fails,
 //     Replace starts the old binary with the old options instead.
 //  4. The old gate finishes its requests. The first process then stays as the parent of all later
@@ -27,6 +28,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime/debug"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -51,8 +53,9 @@ const (
 	checkTimeout = time.Minute
 	// openTimeout bounds its opening of the data directory.
 	openTimeout = 10 * time.Minute
-	// retireTimeout is how long a replaced process serves its remaining requests.
-	retireTimeout = time.Hour
+	// retireTimeout is how long a replaced process serves its remaining requests. A session may end
+	// with its stream, which stays open for as long as a browser's page does.
+	retireTimeout = 7 * 24 * time.Hour
 	// runningBinary stays valid when the file is replaced.
 	runningBinary = "/proc/self/exe"
 	// StopDrain is the least time that a stop waits for requests that began before a reload.
@@ -74,11 +77,13 @@ func serverFiles(r *child.Released) []string {
 type handover struct {
 	// CheckOnly makes it validate its configuration and exit.
 	CheckOnly bool
-	NodeID    string
-	DataDir   string
-	Nice      int
-	Server    *child.Released
-	Spare     *child.SpareState
+	// AsksForRoles adds the roleIdentity to the reply of that check. Release 0.6.0 ignores it.
+	AsksForRoles bool
+	NodeID       string
+	DataDir      string
+	Nice         int
+	Server       *child.Released
+	Spare        *child.SpareState
 	// Options replace its own. They are set only for the same binary.
 	Options *config.Options
 }
@@ -179,7 +184,11 @@ func (r *Reloader) Check(o config.Options, s *child.Child, gateFenced bool) erro
 			return fmt.Errorf("%w: choose another address, or restart the node if it uses that port itself", err)
 		}
 	}
-	r.Reply(serverIdentity(s, gateFenced))
+	identity := serverIdentity(s, gateFenced)
+	if r.previous.AsksForRoles {
+		identity += roleIdentity(o)
+	}
+	r.Reply(identity)
 	return nil
 }
 
@@ -329,8 +338,12 @@ func (r *Reloader) prepare(ctx context.Context, n *node.Node, req reloadRequest)
 		return err
 	}
 	reload.Kill(checker)
-	if r.identity != "" && nextIdentity == r.identity {
+	nextServer, _, _ := strings.Cut(nextIdentity, "\n")
+	if r.identity != "" && nextServer == r.identity {
 		ctx = serverkept.With(ctx)
+	}
+	if r.identity != "" && nextIdentity == r.identity+roleIdentity(r.options) {
+		ctx = serverkept.WithRoles(ctx)
 	}
 	return n.PrepareReload(ctx, req.Force)
 }
@@ -339,11 +352,12 @@ func (r *Reloader) prepare(ctx context.Context, n *node.Node, req reloadRequest)
 func (r *Reloader) start(ctx context.Context, req reloadRequest, checkReply *string) (*os.Process, error) {
 	checkOnly := checkReply != nil
 	h := handover{
-		CheckOnly: checkOnly,
-		NodeID:    r.options.NodeID,
-		DataDir:   r.options.DataDir,
-		Nice:      priority.Original(),
-		Server:    r.released,
+		CheckOnly:    checkOnly,
+		AsksForRoles: true,
+		NodeID:       r.options.NodeID,
+		DataDir:      r.options.DataDir,
+		Nice:         priority.Original(),
+		Server:       r.released,
 	}
 	if r.server != nil {
 		h.Spare = r.server.SpareState()

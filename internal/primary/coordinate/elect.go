@@ -135,8 +135,9 @@ func (c *Coordinator) elect(ctx context.Context, g *pb.Group, ch choice) (uint64
 		d.Reason += c.explainExpiry(g, candidates)
 	}
 	ch.ailing = ailingSince(g.GetHolder(), candidates)
-	ch, wait := c.afterLapse(g, candidates, ch)
-	if wait {
+	ch, reconnects := c.afterLapse(g, candidates, ch)
+	ch, reloads := c.afterReload(g, candidates, ch)
+	if reconnects || reloads {
 		return 0, cmp.Or(retry.Sleep(ctx, firstRetry), errMoved)
 	}
 	if d.OnlyLastHolder {

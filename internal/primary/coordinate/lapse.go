@@ -71,6 +71,7 @@ func (c *Coordinator) keepsLapsing(g *pb.Group) bool {
 	return len(recent) == maxRegrants && !slices.ContainsFunc(recent, func(t *pb.Transition) bool {
 		at := c.storedAt(t.GetEpoch())
 		return t.GetKind() != pb.TransitionKind_TRANSITION_KIND_REGRANT ||
+			t.GetReason() == cause.ReloadingText ||
 			at < c.born ||
 			c.cfg.Clock.Now().Sub(at) > regrantWindow
 	})

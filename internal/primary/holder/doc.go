@@ -54,4 +54,7 @@
 // holder demotes it and releases the epoch, which spares the group the rest of the lease. If the
 // data directory came from another host, the old instance is out of reach and the lease must
 // expire.
+//
+// A reload is no exception: the old process releases its epoch, and the leader grants a new one to
+// the next. Package sharedlease shows that lease to the old process's gate.
 package holder

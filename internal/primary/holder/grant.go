@@ -75,6 +75,7 @@ func (m *machine) rememberConsent(leaseStart clock.Instant, req *pb.NominateRequ
 		m.consents = slices.Delete(m.consents, 0, 1) // forget the oldest
 	}
 	given := consent{number: req.GetNomination(), leaseStart: leaseStart, forced: req.GetForce()}
+	given.previous = req.GetEpoch()
 	if req.GetAfterLapse() {
 		// The leader says that this node's lease merely lapsed, so paused requests may continue.
 		given.lapsed = req.GetEpoch()
@@ -213,6 +214,7 @@ func (m *machine) takeUpGrant(now clock.Instant) {
 	m.consents = nil
 	m.lease = election.NewLease(m.group, grant.GetEpoch(), ttl, given.leaseStart)
 	m.hold.forced = given.forced
+	m.hold.previous = given.previous
 	followsPausedEpoch := given.lapsed != 0 && given.lapsed == m.pause.epoch
 	if followsPausedEpoch {
 		m.pause.next = grant.GetEpoch()

@@ -12,6 +12,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/process/sharedlease"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
@@ -32,6 +33,8 @@ type loop struct {
 	*Holder
 	machine *machine
 	report  reporter
+	// shared is nil unless the node's program can reload.
+	shared *sharedlease.Lease
 	// role is the role that was published last.
 	role Role
 	// toldLease is the last held lease that OnLease was told of.
@@ -59,6 +62,7 @@ func (h *Holder) Run(ctx context.Context) error {
 	callCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	h.ctx = callCtx
 	l := newLoop(h)
+	l.shared = sharedlease.FromContext(ctx).Of(h.cfg.Group)
 
 	// Reading the state may block. The loop may do so this once, because it holds no lease yet.
 	l.step(l.readState())
@@ -255,10 +259,20 @@ func (l *loop) publishSnapshot() {
 	for _, given := range m.consents {
 		snap.PromisedUntil = max(snap.PromisedUntil, given.leaseStart.Add(m.profile.Lease))
 	}
+	l.shareLease(snap)
 	l.publish(snap)
 	if isBarePrimary(snap) {
 		retry.Wake(l.becameBare)
 	}
+}
+
+// shareLease shows a snapshot's lease to the node's earlier processes.
+func (l *loop) shareLease(snap Snapshot) {
+	until := snap.ValidUntil
+	if snap.Role.Kind == RoleStandby {
+		until = 0
+	}
+	l.shared.Publish(snap.Epoch, l.machine.hold.previous, until)
 }
 
 // publishRole tells the gate its role. It withholds PRIMARY unless the lease is valid right now.

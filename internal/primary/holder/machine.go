@@ -71,6 +71,8 @@ type consent struct {
 	number uint64
 	// leaseStart was read before the response was sent. A lease that is granted counts from it.
 	leaseStart clock.Instant
+	// previous is the group's epoch at the nomination. The grant commits only if it still is.
+	previous uint64
 	// forced is set if the leader forces the grant, even to an instance with the wrong model.
 	forced bool
 	// lapsed is the epoch just before the grant, if its lease merely lapsed. Otherwise it is 0.
@@ -180,6 +182,8 @@ type hold struct {
 	callTimeout time.Duration
 	// forced is consent.forced.
 	forced bool
+	// previous is consent.previous.
+	previous uint64
 	// takenAt is when the grant was taken up.
 	takenAt clock.Instant
 

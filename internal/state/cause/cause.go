@@ -50,6 +50,10 @@ const (
 	InterruptedSuffix = ", and no handover followed"
 )
 
+// ReloadingText is the reason of a holder whose next process is to get the lease. Of finds a planned
+// change in it, as all releases do.
+const ReloadingText = "node reloading" + InterruptedSuffix
+
 var exact = map[string]Cause{
 	NodeStoppingText: NodeStopping, NodeEndedText: NodeEnded, NodeRestartedText: NodeRestarted,
 	NotRenewedText: NotRenewed, RestoredText: Restored, RecoveredText: Recovered,

@@ -1,0 +1,55 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build linux
+
+package reloader
+
+import (
+	"context"
+	"fmt"
+	"os"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/hastate/hastate/internal/hanode/config"
+	"github.com/hastate/hastate/internal/process/sharedlease"
+)
+
+// leasesFile names the memory of package sharedlease. Release 0.6.0 does not pass it on.
+const leasesFile = "leases"
+
+// ShareLeases returns the context for a node that can stay the primary in a reload. Call it between
+// Configure and Adopt. The memory lasts as long as the process.
+func (r *Reloader) ShareLeases(ctx context.Context) context.Context {
+	table, err := r.openLeases()
+	if err != nil {
+		r.log.Info("a reload will move the primary to another node", "error", err)
+	}
+	return sharedlease.NewContext(ctx, table)
+}
+
+func (r *Reloader) openLeases() (*sharedlease.Table, error) {
+	file, err := r.memoryFile(leasesFile)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = file.Close() }() // the mapping stays
+	if err := file.Truncate(int64(sharedlease.Size)); err != nil {
+		return nil, err
+	}
+	memory, err := unix.Mmap(int(file.Fd()), 0, sharedlease.Size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	if err != nil {
+		return nil, os.NewSyscallError("mmap", err)
+	}
+	return sharedlease.In(memory), nil
+}
+
+// roleIdentity is equal in two processes if the second can take up the roles of the first: it has
+// the same servers for the same groups, behind the same gate. Its text must stay the same.
+func roleIdentity(o config.Options) string {
+	identity := fmt.Sprintf("\ngate %q", o.Gate.Listen)
+	for _, in := range o.Instances {
+		identity += fmt.Sprintf("\n%q", []string{in.Group, in.Kind, in.Target, in.Address, in.Version})
+	}
+	return identity
+}
