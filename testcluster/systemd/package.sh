@@ -2,7 +2,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # package.sh FILE [COMMIT]: builds the .deb of this checkout, or of a commit, for this machine's architecture.
 # It uses the nfpms section of that tree's .goreleaser.yaml, with binaries from the ordinary build cache, which takes
-# seconds where `make dist` takes minutes. GORELEASER is the program.
+# seconds where `make dist` takes minutes. GORELEASER is the program, and PACKAGE_VERSION replaces the version.
 set -euo pipefail
 out=$(realpath -m "$1")
 cd "$(dirname "$0")/../.."
@@ -13,7 +13,7 @@ if [ $# = 2 ]; then
   git archive "$2" | tar -x -C "$work/source"
   cd "$work/source"
 fi
-version=$(<internal/base/build/VERSION)
+version=${PACKAGE_VERSION:-$(<internal/base/build/VERSION)}
 mkdir -p "$work"/package/{deploy,bin/completions/{bash,zsh,fish}}
 go build -buildvcs=false -ldflags "-s -w -X $(go list -m)/internal/base/build.version=v$version" -o "$work/" ./cmd/hanode ./cmd/hactl
 cp -r deploy/packages "$work/package/deploy"

@@ -1,8 +1,9 @@
 #!/bin/bash
 # SPDX-License-Identifier: Apache-2.0
-# install.sh python|speech: prints a directory for make test-workloads, and creates it in bin/ first if necessary.
+# install.sh python|stateful|speech: prints a directory for make test-workloads, and creates it in bin/ first if necessary.
 #
 # python is an environment with MLServer, FastAPI and the clients. It needs Python 3.11 or later.
+# stateful is one with Gradio, the MCP SDK and Playwright.
 # speech has whisper-tiny from Hugging Face in model.bin, and a spoken sentence in speech.wav. It needs flite.
 set -euo pipefail
 part=${1:-}
@@ -11,15 +12,20 @@ prefix=$(cd "$here/../.." && pwd)/bin/workloads-$part
 
 case $part in
 python) recipe=$(cksum <"$here/requirements.txt") ;;
+stateful) recipe=$(cksum <"$here/stateful-requirements.txt") ;;
 speech) recipe=$(cat "$0" "$here/convert_whisper.py" | cksum) ;;
-*) echo "usage: install.sh python|speech" >&2; exit 2 ;;
+*) echo "usage: install.sh python|stateful|speech" >&2; exit 2 ;;
 esac
 
-install_python() {
+install_requirements() {
   python3 -m venv "$prefix"
   "$prefix/bin/pip" install --quiet --disable-pip-version-check uv
-  "$prefix/bin/uv" pip install --quiet --system-certs --no-cache --no-deps --python "$prefix/bin/python" -r "$here/requirements.txt"
+  "$prefix/bin/uv" pip install --quiet --system-certs --no-cache --no-deps --python "$prefix/bin/python" -r "$here/$1"
 }
+
+install_python() { install_requirements requirements.txt; }
+
+install_stateful() { install_requirements stateful-requirements.txt; }
 
 install_speech() {
   command -v flite >/dev/null || { echo "flite is missing: install Debian's package of that name"; exit 1; }
