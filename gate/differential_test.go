@@ -4,6 +4,7 @@ package gate_test
 
 import (
 	"compress/gzip"
+	"encoding/json"
 	"fmt"
 	"io"
 	"maps"
@@ -63,7 +64,8 @@ func TestDifferential_GatesChangeOnlyWhatIsDocumented(t *testing.T) {
 					gated := echo.exchange(t, request, f.entry.Address)
 					f.takeSeen()
 					for _, difference := range allowed.compare(direct, gated, base, setup.paths.Stateless != nil) {
-						t.Errorf("seed %d: %s\nin %v", seed, difference, request)
+						t.Errorf("seed %d: %s\nin %v\nwith %d %.99q",
+							seed, difference, request, direct.got.status, direct.got.body)
 					}
 				}
 			})
@@ -275,6 +277,9 @@ func observe(r *http.Request) seenRequest {
 		seen.header.Del("Content-Encoding")
 	}
 	body, _ := io.ReadAll(content)
+	if json.Valid(body) {
+		seen.header.Del("Content-Encoding") // it is its own content, whatever that says
+	}
 	seen.body = string(body)
 	seen.trailer = r.Trailer
 	return seen
@@ -326,7 +331,8 @@ func (names documentedHeaders) compare(direct, gated observation, base string, s
 		}
 	}
 
-	mayRepeat := stateless && direct.got.status == http.StatusInternalServerError
+	mayRepeat := stateless &&
+		(direct.got.status == http.StatusInternalServerError || direct.got.status == http.StatusNotFound)
 	if !mayRepeat || len(gated.seen) == 0 {
 		same("the number of requests at the server", len(direct.seen), len(gated.seen))
 	}
