@@ -142,7 +142,7 @@ simulate: ## check the simulation's invariants in fresh seeds; SEED, SEEDS, LOGS
 		$(if $(LOGS),-logs '$(abspath $(LOGS))') $(ARGS)
 
 scorecard: ## compare gates with direct connections, and that with the committed figures; UPDATE=1 rewrites those
-	$(SEEDED) -run '^Test(SeedsRepeat|Scorecard)$$' ./testcluster/simulation -seeded $(if $(UPDATE),-update) $(ARGS)
+	$(SEEDED) -run '^Test(SeedsRepeat|Scorecard)$$' ./testcluster/simulation -seeded $(if $(filter 1,$(UPDATE)),-update) $(ARGS)
 
 simulate-mutants: ## show that the scorecard catches seeded bugs; MUTANTS=PATTERN
 	go test -count=1 -timeout 0 -v -run '^TestSimulationCatches$$/$(MUTANTS)' ./testcluster/chaos/mutant -refute

@@ -75,7 +75,7 @@ func (r *run) runClients(a access) {
 					r.sleepUntil(max(r.now(), planned) + r.thinks[id])
 					r.change(func() { r.results[id].sent = r.now() })
 					result := r.call(through, c, id)
-					if result.failed() && !result.spoiled && !r.jobs[id].fatal && !r.limits[c.key].exactRate {
+					if result.failed() && !result.rejected && !r.limits[c.key].exactRate {
 						r.sleepUntil(r.now() + r.engine.restart + resubmitAfter)
 						r.call(through, c, id)
 					}

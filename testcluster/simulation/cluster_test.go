@@ -72,8 +72,8 @@ type node struct {
 	model string
 	// record is what it has told the cluster of that status.
 	record *pb.Instance
-	// kills counts how often it has killed its server.
-	kills int
+	// kills has when it has lately killed its server.
+	kills []time.Time
 	// spare is nil unless its server is one.
 	spare *spareServer
 }

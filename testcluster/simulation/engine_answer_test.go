@@ -68,16 +68,16 @@ func (e *engine) generate(w http.ResponseWriter, r *http.Request, request *engin
 	e.change(func() { wrong = e.defect.kind })
 	switch {
 	case wrong == serverErrors:
-		res.spoil()
+		res.record(func(d *delivery) { d.rejected = true })
 		w.WriteHeader(http.StatusInternalServerError)
 		fmt.Fprint(w, `{"error":{"message":"CUDA error","type":"InternalServerError","code":500}}`)
 		return
 	case res.path == embeddingsPath: // the other defects concern text
 	case wrong == emptyAnswers:
-		res.spoil()
+		res.record(func(d *delivery) { d.garbled = true })
 		res.end = res.first
 	case wrong == repeatedToken:
-		res.spoil()
+		res.record(func(d *delivery) { d.garbled = true })
 		res.garbled = true
 	}
 
@@ -113,9 +113,6 @@ func (r *response) record(change func(*delivery)) {
 		run.change(func() { change(&run.results[id].delivery) })
 	}
 }
-
-// spoil records that the request gets an error or a wrong answer.
-func (r *response) spoil() { r.record(func(d *delivery) { d.spoiled = true }) }
 
 func (r *response) noteOutput() {
 	var version string

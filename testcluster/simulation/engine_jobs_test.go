@@ -27,7 +27,7 @@ func (e *engine) serveJob(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusNotFound)
 		fmt.Fprint(w, `{"error":{"message":"no such job"}}`)
 	case finished:
-		fmt.Fprintf(w, `{"id":"%d","status":"completed","text":%q}`, id, words(0, 1))
+		fmt.Fprintf(w, `{"id":"%d","status":"completed","text":%q}`, id, e.run.jobs[id].answer(0, 1))
 	default:
 		fmt.Fprintf(w, `{"id":"%d","status":"in_progress"}`, id)
 	}

@@ -3,6 +3,7 @@
 package simulation
 
 import (
+	"errors"
 	"math"
 	"slices"
 )
@@ -13,6 +14,7 @@ type samples map[string][]float64
 
 const (
 	failures          = "failed requests"
+	timeouts          = "requests that time out"
 	firstTokens       = "time to first token"
 	urgentFirstTokens = "time to first token of urgent requests"
 	openingTokens     = "time to first token of a run's first stream"
@@ -39,6 +41,7 @@ type figure struct {
 
 var figures = []figure{
 	{failures, "", 0.1, 5},
+	{timeouts, "", 0.1, 10},
 	{firstTokens, "median", 0.1, 0},
 	{firstTokens, "p99", 0.25, 0},
 	{urgentFirstTokens, "median", 0.25, 0.25},
@@ -109,8 +112,11 @@ func (r *run) samples() samples {
 	var firstStream *result
 	for id, j := range r.jobs {
 		got := &r.results[id]
-		if got.calls[0].disappoints(j) {
+		switch first := got.calls[0]; {
+		case first.failed() || first.isWrong(j):
 			all.add(failures, 1)
+		case errors.Is(first.err, errTimedOut):
+			all.add(timeouts, 1)
 		}
 		if !j.stream {
 			all.add(responseTimes, (got.lastEnded - got.sent).Seconds())

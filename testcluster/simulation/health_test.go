@@ -103,16 +103,24 @@ func (n *node) kill(why string) {
 	}
 	n.note(noJob, "%s is killed: %s", e.name, why)
 
-	n.state.Lock()
-	n.kills++
-	crashLoops := n.kills >= child.DefaultCrashes
-	n.state.Unlock()
-
 	loading := n.engine.restart
-	if crashLoops {
+	if crashLoops := n.countKill(); crashLoops {
 		loading += child.DefaultWindow
 	}
 	n.tasks.Go(func() { e.startAfter(loading) })
+}
+
+// countKill records a kill, and reports whether that makes a crash loop.
+func (n *node) countKill() (crashLoops bool) {
+	n.state.Lock()
+	defer n.state.Unlock()
+	n.kills = slices.DeleteFunc(n.kills, func(at time.Time) bool { return time.Since(at) >= child.DefaultWindow })
+	n.kills = append(n.kills, time.Now())
+	if len(n.kills) < child.DefaultCrashes {
+		return false
+	}
+	n.kills = nil
+	return true
 }
 
 func failed(status instance.Status) bool {

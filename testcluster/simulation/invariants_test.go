@@ -52,13 +52,10 @@ func (r *run) breaks(invariant string, job int, format string, args ...any) {
 // checkCall is called when a client has its response, or its error.
 func (r *run) checkCall(id int, c call) {
 	j := r.jobs[id]
-	if j.fatal || c.spoiled {
-		return // no proxy could have done better with this request, or with this server's answer
-	}
-	if c.err == nil && c.text != j.answer(0, j.tokens) {
+	if c.isWrong(j) && !c.garbled {
 		r.breaks(wrongContent, id, "%q", c.text)
 	}
-	if !c.failed() {
+	if !c.failed() || j.fatal || c.garbled || c.rejected {
 		return
 	}
 
@@ -99,8 +96,8 @@ func (r *run) checkKill(e *engine, why string) {
 func (r *run) checkCrash(id int) {
 	var crashed int
 	r.change(func() {
-		r.results[id].crashed++
-		crashed = r.results[id].crashed
+		r.results[id].delivery.crashed++
+		crashed = r.results[id].delivery.crashed
 	})
 	if crashed > sdkTries {
 		r.breaks(tooManyCrashes, id, "%d so far", crashed)

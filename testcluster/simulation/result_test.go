@@ -4,6 +4,7 @@ package simulation
 
 import (
 	"errors"
+	"strings"
 	"time"
 )
 
@@ -16,8 +17,6 @@ type result struct {
 	pending bool
 	// lastEnded is when a client last stopped waiting for it.
 	lastEnded time.Duration
-	// crashed counts the servers that it has brought down.
-	crashed int
 	// delivery is that of the latest call.
 	delivery delivery
 }
@@ -26,8 +25,12 @@ type result struct {
 type delivery struct {
 	// reached is set if a server got it.
 	reached bool
-	// spoiled is set if a wrong server gave it an error or a wrong answer.
-	spoiled bool
+	// garbled is set if a wrong server has written any of its text.
+	garbled bool
+	// rejected is set if the last server that got it was wrong, and returned 500.
+	rejected bool
+	// crashed counts the servers that it has brought down.
+	crashed int
 	// finished is set once a server has sent all of its answer.
 	finished bool
 	// version is the model version that its first output came from.
@@ -62,12 +65,13 @@ func (c *call) failed() bool {
 	return c.err != nil && !errors.Is(c.err, errCanceled) && !errors.Is(c.err, errTimedOut)
 }
 
-// disappoints reports whether the call failed, timed out or gave a wrong answer to j.
-func (c *call) disappoints(j job) bool {
+// isWrong reports whether the call's text is not the answer to j, or its beginning if it did not end well.
+func (c *call) isWrong(j job) bool {
+	answer := j.answer(0, j.tokens)
 	if c.err != nil {
-		return !errors.Is(c.err, errCanceled)
+		return !strings.HasPrefix(answer, c.text)
 	}
-	return c.text != j.answer(0, j.tokens)
+	return c.text != answer
 }
 
 // timeToFirstToken is the whole wait, if no token ever came.

@@ -74,7 +74,10 @@ func (r *run) change(do func()) {
 // arrived records that a job has reached a server.
 func (r *run) arrived(at *engine, id int) {
 	r.note(id, "reaches %s", at.name)
-	r.change(func() { r.results[id].delivery.reached = true })
+	r.change(func() {
+		r.results[id].delivery.reached = true
+		r.results[id].delivery.rejected = false
+	})
 	r.checkLimit(id)
 }
 

@@ -142,6 +142,8 @@ type job struct {
 	waitsForIO bool
 	// toolCall is the number of its last tokens that the server buffers, and sends as a tool call.
 	toolCall int
+	// firstWord tells its answer from those of the jobs around it.
+	firstWord int
 	// repeats is set if its right answer is one repeated token.
 	repeats bool
 	// fatal is set if it crashes every server that runs it.
@@ -153,9 +155,9 @@ type job struct {
 // answer is the part of the job's right answer from one token to another.
 func (j job) answer(from, to int) string {
 	if j.repeats {
-		return strings.Repeat(words(0, 1), to-from)
+		return strings.Repeat(words(j.firstWord, j.firstWord+1), to-from)
 	}
-	return words(from, to)
+	return words(j.firstWord+from, j.firstWord+to)
 }
 
 type fault struct {
@@ -255,6 +257,7 @@ func (sc *scenario) add(d dice, c client, n int, j job) {
 	for i := range n {
 		own := j
 		own.client = len(sc.clients)
+		own.firstWord = len(sc.jobs) % 100
 		if j.tokens > 1 {
 			own.tokens += d.IntN(j.tokens)
 		}
@@ -344,6 +347,7 @@ func (sc *scenario) drawOutages(d dice) {
 		[]outage{{dropout, at, d.between(s, 6*s)}},
 		[]outage{{dropout, at, d.between(s, 6*s)}, {dropout, at + 20*s, d.between(s, 6*s)}},
 		[]outage{{dropout, at, d.between(8*s, 15*s)}},
+		[]outage{{dropout, at, d.between(20*s, 40*s)}},
 		[]outage{{asleep, at, 25 * s}},
 		[]outage{{newAddress, at, d.between(100*ms, s)}})
 	sc.sites[max(1, sc.clients[0].site)].outages = outages

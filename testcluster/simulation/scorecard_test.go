@@ -81,7 +81,7 @@ func (sc score) ratio() string {
 	if sc.direct == 0 {
 		return ""
 	}
-	return fmt.Sprintf("%.2f", sc.gated/sc.direct)
+	return fmt.Sprintf("%.3f", sc.gated/sc.direct)
 }
 
 // parseScorecard reads what format has written. It returns the scores by section and figure.

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"runtime/debug"
+	"strings"
 	"testing"
 	"testing/cryptotest"
 	"testing/synctest"
@@ -19,6 +20,7 @@ import (
 var (
 	firstSeed = flag.Uint64("seed", 0, "the first seed")
 	seedCount = flag.Uint64("seeds", 0, "the number of seeds, or 0 for a small sample")
+	only      = flag.String("situation", "", "run only the seeds whose situation has this in its name")
 	variant   = flag.Uint64("variant", 0, "shift each request by up to 20 ms, to see what chance does to the figures")
 	logs      = flag.String("logs", "", "a directory for the event log of each seed")
 )
@@ -78,7 +80,9 @@ func seedsToRun() (seeds []uint64) {
 		return sampleSeeds
 	}
 	for i := range *seedCount {
-		seeds = append(seeds, *firstSeed+i)
+		if seed := *firstSeed + i; strings.Contains(draw(seed).situation.name, *only) {
+			seeds = append(seeds, seed)
+		}
 	}
 	return seeds
 }
@@ -88,6 +92,9 @@ var sampleSeeds = []uint64{0, 15, 19, 24, 35}
 
 // TestSimulation fails for each invariant that a seed breaks.
 func TestSimulation(t *testing.T) {
+	if len(seedsToRun()) == 0 {
+		t.Fatalf("none of these seeds has the situation %q: choose one of %q", *only, situationNames())
+	}
 	card := scorecard{}
 	for _, seed := range seedsToRun() {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {

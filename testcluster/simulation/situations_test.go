@@ -106,9 +106,8 @@ func drawTranscriptions(sc *scenario, d dice, _ fault) {
 	sc.addSteady(d, time.Minute, job{tokens: int(pick(d, s, 4*s, 20*s) / sc.engine.step)})
 }
 
-// addStall adds ordinary traffic, and a job that stops a server for a while.
+// addStall adds a job that stops a server for a while, and streams that come meanwhile.
 func (sc *scenario) addStall(d dice, name string, at, length time.Duration, j job) {
-	sc.drawClients(d)
 	sc.addSteady(d, at+length, job{tokens: 12, stream: true})
 	j.tokens = 4
 	j.stream = d.chance(50)
@@ -116,18 +115,32 @@ func (sc *scenario) addStall(d dice, name string, at, length time.Duration, j jo
 }
 
 func drawBlockedFrontEnd(sc *scenario, d dice, f fault) {
+	sc.drawClients(d)
 	length := d.between(6*s, 100*s)
 	sc.addStall(d, "a request that blocks the front end", f.at, length, job{parsing: length, waitsForIO: d.chance(30)})
 }
 
 func drawLongPrompt(sc *scenario, d dice, f fault) {
+	sc.drawClients(d)
 	length := d.between(6*s, pick(d, 20*s, 100*s, 200*s))
 	sc.addStall(d, "a prompt that is read", f.at, length, job{longPrompt: true, blocks: length})
 }
 
 func drawCompilation(sc *scenario, d dice, f fault) {
 	length := d.between(20*s, pick(d, 60*s, 300*s))
-	sc.addStall(d, "a request that compiles a kernel", f.at, length, job{longPrompt: d.chance(50), compiles: length})
+	j := job{longPrompt: d.chance(50), compiles: length}
+	name := "a request that compiles a kernel"
+	if inTurn(sc, true, false) {
+		sc.drawClients(d)
+		sc.addStall(d, name, f.at, length, j)
+		return
+	}
+
+	// Each server has the same streams for a while, so nothing in its gauges hints at a new request.
+	c := client{name: "long streams", key: "alice", site: d.IntN(len(sc.sites)), concurrency: 2 * len(sc.hosts)}
+	sc.add(d, c, c.concurrency, job{tokens: int(90 * s / sc.engine.step), stream: true})
+	j.tokens = 4
+	sc.addSingle(d, fmt.Sprint(name, " for ", length), f.at, j)
 }
 
 func drawToolCall(sc *scenario, d dice, f fault) {
@@ -146,7 +159,8 @@ func drawToolCall(sc *scenario, d dice, f fault) {
 func drawBackgroundJob(sc *scenario, d dice, f fault) {
 	sc.addSteady(d, 2*s, job{tokens: 1, vector: true})
 	length := d.between(30*s, 280*s)
-	c := client{name: fmt.Sprint("a job of ", length), key: "bob", site: d.IntN(len(sc.sites)), start: f.at, concurrency: 1}
+	c := client{key: "bob", site: d.IntN(len(sc.sites)), start: f.at, concurrency: 1}
+	c.name = fmt.Sprint("a job of ", length)
 	sc.add(d, c, 1, job{tokens: 1, background: true, blocks: length})
 }
 

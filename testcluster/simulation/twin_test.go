@@ -4,6 +4,7 @@ package simulation
 
 import (
 	"context"
+	"io"
 	"math/rand/v2"
 	"net/http"
 	"slices"
@@ -115,12 +116,20 @@ func (d *direct) transport(site int) http.RoundTripper {
 			try.URL.Host = addresses[server]
 			try.Body, _ = req.GetBody()
 			res, err := through.RoundTrip(try)
-			if err == nil {
+			isLast := tries == sdkTries
+			if err == nil && (res.StatusCode < http.StatusInternalServerError || isLast) {
 				context.AfterFunc(req.Context(), release)
 				return res, nil
 			}
+			if err == nil {
+				_, _ = io.Copy(io.Discard, res.Body)
+				_ = res.Body.Close()
+			}
 			release()
-			if tries == sdkTries || retry.Sleep(req.Context(), time.Duration(tries)*500*ms) != nil {
+			if isLast {
+				return nil, err
+			}
+			if err := retry.Sleep(req.Context(), time.Duration(tries)*500*ms); err != nil {
 				return nil, err
 			}
 		}

@@ -194,7 +194,7 @@ var simulationMutants = []Mutant{
 	{
 		Name:    "stalls-the-last-server",
 		Faults:  withoutFaults,
-		Check:   "time to first token, p99",
+		Check:   "prompt tokens read",
 		Changes: replace(clientSide+"stall.go", "attempt.Outputs() == 0 && report.Causes.Has(call.ID)", "false"),
 	},
 
