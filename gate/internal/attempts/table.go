@@ -55,6 +55,8 @@ type Attempt[R any] struct {
 type Failover struct {
 	// Lost is set if the primary was silent when it was last seen.
 	Lost bool
+	// Regranted is the newest epoch that the same node was seen to hold, or 0.
+	Regranted uint64
 	// Replaced is when another primary was first seen, or zero.
 	Replaced time.Time
 }

@@ -118,9 +118,12 @@ func (g *Gate) checkPrimary(server attempts.Server, running []*exchange.Attempt,
 	primary := g.cfg.Cluster.Primary(server.Group)
 	for _, attempt := range running {
 		// A newer epoch at the same node is no replacement: that node continues its paused
-		// responses, or cuts them itself.
-		replaced := attempt.Epoch < primary.Epoch && server.Node != primary.Holder
-		if replaced {
+		// responses, or cuts them itself. That still holds when it has released that epoch too, as
+		// in its next reload.
+		if server.Node == primary.Holder {
+			attempt.Failover.Regranted = max(attempt.Failover.Regranted, primary.Epoch)
+		}
+		if replaced := max(attempt.Epoch, attempt.Failover.Regranted) < primary.Epoch; replaced {
 			checkReplaced(attempt, now)
 			continue
 		}

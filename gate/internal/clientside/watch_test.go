@@ -186,6 +186,45 @@ func replaced(t *testing.T, free int) {
 	}
 }
 
+// The group is vacant during each reload of its primary, also after the epoch of a stream has passed.
+func TestReloads_KeepAQuietStream(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := gatetest.NewWorld(t)
+		primary := w.Add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			_, _ = io.WriteString(w, "some")
+			_ = http.NewResponseController(w).Flush()
+			<-r.Context().Done()
+		}))
+		entry := w.Add("n2", nil)
+		w.Serve(primary, 7)
+		ended := make(chan error, 1)
+		go func() {
+			_, _, err := gatetest.TryAsk(t, entry, "POST", "/", "")
+			ended <- err
+		}()
+		see := func(seen gate.Primary, duration time.Duration) {
+			seen.Exists = true
+			w.See("n2", seen)
+			<-time.After(duration)
+		}
+
+		<-time.After(time.Second)
+		for epoch := uint64(7); epoch < 10; epoch++ {
+			see(gate.Primary{Node: "n1", Holder: "n1", Epoch: epoch, Silent: true}, time.Second)
+			see(gate.Primary{Epoch: epoch}, 2*time.Second)
+			if len(ended) > 0 {
+				t.Fatalf("the stream has ended after epoch %d: %v", epoch, <-ended)
+			}
+		}
+
+		// The watcher may see nothing of another node's epoch but its end.
+		see(gate.Primary{Epoch: 10}, 2*time.Second)
+		if len(ended) == 0 {
+			t.Error("the stream has outlived another node's epoch")
+		}
+	})
+}
+
 // A gate of which its node hears nothing for a while, but that answers, gets the requests.
 func TestSilentHost_Answers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
