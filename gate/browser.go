@@ -41,20 +41,35 @@ func (c *checker) takeBrowserKey() *protocol.Failure {
 		r.Header.Set("Authorization", "Bearer "+cmp.Or(password, user))
 	}
 
-	if !strings.Contains(r.URL.RawQuery, keyParameter+"=") {
-		return nil
+	var key string
+	key, r.URL.RawQuery = cutKey(r.URL.RawQuery)
+	if key != "" {
+		r.Header.Set("Api-Key", key)
+	}
+
+	// A page that was opened with the key repeats it in each request, and many servers log that.
+	page, query, _ := strings.Cut(r.Referer(), "?")
+	if _, rest := cutKey(query); rest != query {
+		r.Header.Set("Referer", strings.TrimSuffix(page+"?"+rest, "?"))
+	}
+	return nil
+}
+
+// cutKey removes keyParameter from a query. key is empty unless it can be sent in a header.
+func cutKey(query string) (key, rest string) {
+	if !strings.Contains(query, keyParameter+"=") {
+		return "", query
 	}
 	var others []string
-	for parameter := range strings.SplitSeq(r.URL.RawQuery, "&") {
+	for parameter := range strings.SplitSeq(query, "&") {
 		value, isKey := strings.CutPrefix(parameter, keyParameter+"=")
 		if !isKey {
 			others = append(others, parameter)
-		} else if key, err := url.PathUnescape(value); err == nil && httpguts.ValidHeaderFieldValue(key) {
-			r.Header.Set("Api-Key", key)
+		} else if decoded, err := url.PathUnescape(value); err == nil && httpguts.ValidHeaderFieldValue(decoded) {
+			key = decoded
 		}
 	}
-	r.URL.RawQuery = strings.Join(others, "&")
-	return nil
+	return key, strings.Join(others, "&")
 }
 
 // fromOtherSite reports whether a page of another origin has made a browser send a request, other

@@ -36,6 +36,19 @@ func TestBrowser_SendsItsKeyWithoutAHeaderOfItsOwn(t *testing.T) {
 	})
 }
 
+func TestBrowser_KeyDoesNotReachTheServerAsTheReferer(t *testing.T) {
+	server := func(_, _ string, w http.ResponseWriter, r *http.Request) { fmt.Fprintf(w, "%s.", r.Referer()) }
+	eachEntry(t, server, func(f *fleet) {
+		for referer, want := range map[string]string{
+			"http://a.example/?hastate_key=all":       "http://a.example/",
+			"http://a.example/?a=1&hastate_key=all&b": "http://a.example/?a=1&b",
+			"http://a.example/?":                      "http://a.example/?",
+		} {
+			f.expect("GET /m/churn/jobs/1", "", "200 "+want+".", "Referer", referer)
+		}
+	})
+}
+
 func TestBrowser_IsAskedForAPasswordOnlyOnAServersPage(t *testing.T) {
 	eachEntry(t, tellGroup, func(f *fleet) {
 		for _, c := range [][3]string{
