@@ -31,7 +31,7 @@ func (n *Node) openAvailability() {
 			NodeID:   n.cfg.NodeID,
 			State:    n.machine,
 			Take:     n.traffic.Take,
-			InFlight: n.traffic.InFlight,
+			InFlight: n.requestsAtRisk,
 			Propose:  n.proposer.Propose,
 			Wake:     make(chan chan struct{}),
 		}
@@ -49,6 +49,15 @@ func (n *Node) openAvailability() {
 			n.tasks.Add(tasks.NodeOptional, "record the availability of pool "+group, pool.Run)
 		}
 	}
+}
+
+// requestsAtRisk returns the running requests, which count as failed if this process reports no more.
+// A gate that a reload has retired finishes its requests after its last report, so it has none.
+func (n *Node) requestsAtRisk() map[string]uint64 {
+	if n.gateReloader.Retiring() {
+		return nil
+	}
+	return n.traffic.InFlight()
 }
 
 // groupLoad returns a group's load at this node's gate, or nil.
