@@ -113,9 +113,9 @@ func regressions(which []figure, sec *section, committed map[string]score) (all 
 }
 
 // limit returns the value above which a figure is clearly worse than before. If the twin has another
-// value now, the ratio to it counts. What was 0 must stay so.
+// value now, the ratio to it counts. An invariant that held must still hold.
 func (f figure) limit(before score, direct float64) float64 {
-	if before.gated == 0 {
+	if before.gated == 0 && slices.Contains(invariants, f.subject) {
 		return 0
 	}
 	expected := before.gated
