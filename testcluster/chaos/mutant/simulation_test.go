@@ -60,7 +60,7 @@ var simulationMutants = []Mutant{
 	{
 		Name:    "sends-each-request-twice",
 		Faults:  withoutFaults,
-		Check:   "tokens generated",
+		Check:   "a request runs three times at once",
 		Changes: sendCopies("1", "!call.resuming()"),
 	},
 	{
