@@ -71,7 +71,12 @@ func simulate(t *testing.T, seed uint64) outcome {
 func logFile(dir string, seed uint64) string { return filepath.Join(dir, fmt.Sprint(seed, ".log")) }
 
 func (o outcome) eventLog() string {
-	return fmt.Sprintf("%v\n\nThrough gates:\n%s\nDirectly:\n%s", o.gated.scenario, o.gated.eventLog(), o.twin.eventLog())
+	return fmt.Sprintf(
+		"%v\n\nThrough gates:\n%s\nDirectly:\n%s",
+		o.gated.scenario,
+		o.gated.eventLog(),
+		o.twin.eventLog(),
+	)
 }
 
 // seedsToRun returns those of the flags.

@@ -217,8 +217,20 @@ func TestSimulationCatches(t *testing.T) {
 		t.Run(m.Name, func(t *testing.T) {
 			t.Parallel()
 			err := withOverlay(t.Context(), m, func(root, overlay string) error {
-				out, err := goCommand(t.Context(), root, "run", "./testcluster/simulation/seeded", "-overlay", overlay,
-					"-ldflags=-w", "-timeout=30m", "-run", "^TestScorecard$/"+m.Faults, "./testcluster/simulation", "-seeded")
+				out, err := goCommand(
+					t.Context(),
+					root,
+					"run",
+					"./testcluster/simulation/seeded",
+					"-overlay",
+					overlay,
+					"-ldflags=-w",
+					"-timeout=30m",
+					"-run",
+					"^TestScorecard$/"+m.Faults,
+					"./testcluster/simulation",
+					"-seeded",
+				)
 				if err == nil || !strings.Contains(out, "worse: "+m.Check+": ") {
 					t.Errorf("the line %q does not catch it: %v\n%s", m.Check, err, excerpt(out))
 				}
