@@ -194,7 +194,7 @@ var simulationMutants = []Mutant{
 	{
 		Name:    "stalls-the-last-server",
 		Faults:  withoutFaults,
-		Check:   "prompt tokens read",
+		Check:   "longest pause, p99",
 		Changes: replace(clientSide+"stall.go", "attempt.Outputs() == 0 && report.Causes.Has(call.ID)", "false"),
 	},
 
@@ -217,20 +217,9 @@ func TestSimulationCatches(t *testing.T) {
 		t.Run(m.Name, func(t *testing.T) {
 			t.Parallel()
 			err := withOverlay(t.Context(), m, func(root, overlay string) error {
-				out, err := goCommand(
-					t.Context(),
-					root,
-					"run",
-					"./testcluster/simulation/seeded",
-					"-overlay",
-					overlay,
-					"-ldflags=-w",
-					"-timeout=30m",
-					"-run",
-					"^TestScorecard$/"+m.Faults,
-					"./testcluster/simulation",
-					"-seeded",
-				)
+				args := []string{"run", "./testcluster/simulation/seeded", "-overlay", overlay, "-timeout=30m"}
+				args = append(args, "-run", "^TestScorecard$/"+m.Faults, "./testcluster/simulation", "-seeded")
+				out, err := goCommand(t.Context(), root, args...)
 				if err == nil || !strings.Contains(out, "worse: "+m.Check+": ") {
 					t.Errorf("the line %q does not catch it: %v\n%s", m.Check, err, excerpt(out))
 				}
