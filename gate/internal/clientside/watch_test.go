@@ -20,6 +20,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/attempts"
 	"github.com/hastate/hastate/gate/internal/buffer"
 	"github.com/hastate/hastate/gate/internal/gatetest"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // A host that takes no connection, since it is lost, keeps no request when another primary has
@@ -205,10 +206,10 @@ func TestReloads_KeepAQuietStream(t *testing.T) {
 		see := func(seen gate.Primary, duration time.Duration) {
 			seen.Exists = true
 			w.See("n2", seen)
-			<-time.After(duration)
+			wait.Elapse(duration)
 		}
 
-		<-time.After(time.Second)
+		wait.Elapse(time.Second)
 		for epoch := uint64(7); epoch < 10; epoch++ {
 			see(gate.Primary{Node: "n1", Holder: "n1", Epoch: epoch, Silent: true}, time.Second)
 			see(gate.Primary{Epoch: epoch}, 2*time.Second)
