@@ -127,6 +127,9 @@ func (g *Gate) proxyRequest(call *request, r *http.Request) {
 // RoundTrip is the transport of the gate's reverse proxy, and is not meant for other callers.
 func (g *Gate) RoundTrip(out *http.Request) (*http.Response, error) {
 	call := requestOf(out.Context())
+	if call.Upload.Continue != nil {
+		out = continueFirst(out, call)
+	}
 
 	// The gate itself lists the models of several routes, and describes an alias.
 	if out.Method == http.MethodGet {

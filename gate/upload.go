@@ -6,6 +6,8 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"net/http/httptrace"
+	"net/textproto"
 	"os"
 	"time"
 
@@ -69,6 +71,19 @@ func (u *upload) Read(p []byte) (int, error) {
 		dropReserved(u.trailer) // net/http has just filled it
 	}
 	return n, err
+}
+
+// continueFirst returns out with a hook that sends the client its 100 Continue before the proxy passes
+// on an informational response. Both use the reply's headers, and they run in different goroutines.
+func continueFirst(out *http.Request, call *request) *http.Request {
+	trace := &httptrace.ClientTrace{
+		Got1xxResponse: func(int, textproto.MIMEHeader) error {
+			const askForBody = true
+			call.Upload.Resolve(askForBody)
+			return nil
+		},
+	}
+	return out.WithContext(httptrace.WithClientTrace(out.Context(), trace))
 }
 
 // readWithTimeout fails if the client stalls. gRPC, and a request whose response has begun, may be
