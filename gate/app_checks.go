@@ -303,7 +303,9 @@ func (c *checker) checkTarget() *protocol.Failure {
 	// Any other request is treated as balanced: the route must allow that, and the server's limits
 	// apply.
 	if !stateless || call.Balance == "" {
-		return c.routesDiffer(protocol.ReasonPrimaryOnly)
+		failure := c.routesDiffer(protocol.ReasonPrimaryOnly)
+		failure.Kind = protocol.KindPrimaryOnly
+		return failure
 	}
 	if placement != nil {
 		placement.Conversation = shorten(placement.Conversation)

@@ -68,7 +68,7 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 		header.Set(protocol.HeaderRefusal, protocol.RefusedClient)
 	}
 	if call.app != nil {
-		header.Set(protocol.HeaderReason, failure.Reason)
+		failure.Describe(header)
 	}
 
 	call.setFailureHeaders(header, failure)
@@ -105,6 +105,7 @@ func (call *request) failureFor(err error) (failure *protocol.Failure, clientLef
 	default:
 		// For example, err is the cause with which the node stops.
 		failure = unavailable(err.Error())
+		failure.Kind = exchange.KindOf(err)
 		failure.Started = call.Owner != nil && call.Owner.Attempted()
 		return failure, false
 	}

@@ -255,10 +255,10 @@ func (g *Gate) sendToGate(call *call, node string, req *http.Request) (*http.Res
 	case isSuspect:
 		// The request has crashed servers. With the record, this gate refuses it from now on.
 		g.cfg.Suspects.Put(suspects.Decode(record, time.Now()), time.Now())
-	case g.cfg.IsApp && strings.Contains(failure.Reason, protocol.ReasonUnknownGate):
+	case g.cfg.IsApp && failure.Kind == protocol.KindNoAppGates:
 		failure.Reason = "node " + node +
 			" runs hastate 0.3.0 or older, which does not support application gates: upgrade it"
-	case strings.Contains(failure.Reason, protocol.ReasonPrimaryOnly):
+	case failure.Kind == protocol.KindPrimaryOnly:
 		// A member of release 0.5.0 requires the lease for more requests, such as large uploads.
 		call.primaryOnly = true
 	}

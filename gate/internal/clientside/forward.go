@@ -5,7 +5,6 @@ package clientside
 import (
 	"errors"
 	"net/http"
-	"strings"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/attempts"
@@ -52,7 +51,7 @@ func (g *Gate) reachServer(call *call, out *http.Request) (*http.Response, error
 		}
 
 		g.noteFailure(call, dest, failure.Reason, failure.Started && ctx.Err() == nil)
-		yielded := strings.Contains(failure.Reason, exchange.ErrYielded.Error())
+		yielded := failure.Kind == protocol.KindYielded
 		if yielded {
 			call.suspected.Store(false) // that server will not return, so there is none to wait for
 		}

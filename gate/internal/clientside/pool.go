@@ -225,7 +225,7 @@ func (p *pool) checkLeased(call *call, primary target) *protocol.Failure {
 	awaitsFirstReport := isRetry && primary.local == nil && !p.gates.Known(node, p.group)
 	if p.mayHaveReturned(node, primary.epoch) || awaitsFirstReport {
 		p.pollMember(node, 0, 0)
-		return unavailable(reasonNoPrimary)
+		return noPrimary()
 	}
 	if p.avoidedWhileOthersWork(node) {
 		return unavailable(exchange.ErrStalled.Error())

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"maps"
 	"net/http"
-	"strings"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/balance"
@@ -268,7 +267,7 @@ func (s *secondAttempt) run(gate *Gate) {
 		gate.noteFailure(call, call.target, failure.Reason, failure.Started)
 
 		// A draining server does not know if the first attempt has used up a retry meanwhile.
-		drained := strings.Contains(failure.Reason, exchange.ErrDrained.Error())
+		drained := failure.Kind == protocol.KindDrained || failure.Kind == protocol.KindYielded
 		if !drained && !gate.recordLoss(call, failure.Cause, noNewOutput) {
 			s.cancelFirst()
 		}

@@ -18,7 +18,12 @@ import (
 	"github.com/hastate/hastate/internal/base/sockets"
 )
 
-const reasonNoPrimary = "the group has no serving primary"
+// noPrimary is the failure of a request that needs a primary while none serves.
+func noPrimary() *protocol.Failure {
+	failure := unavailable("the group has no serving primary")
+	failure.Kind = protocol.KindNoPrimary
+	return failure
+}
 
 // target is where an attempt goes: to the local server, to another node's gate, or to the fallback
 // URL. Targets are comparable, and the zero value is none.
@@ -91,7 +96,7 @@ func (g *Gate) choose(call *call) (target, *protocol.Failure) {
 		dest, failure = g.balancedAtPrimary(call, dest)
 	}
 
-	if failure != nil && failure.Reason == reasonNoPrimary && call.balancing != nil {
+	if failure != nil && failure.Kind == protocol.KindNoPrimary && call.balancing != nil {
 		failure.Reason = "the group has no model server that is ready"
 	}
 
@@ -177,7 +182,7 @@ func (g *Gate) choosePrimary(group string, named bool) (target, *protocol.Failur
 		return target{}, unavailable("no node has a model server of this group (see hactl status)")
 	case primary.Node == "" || primary.Node == g.cfg.Node:
 		// If the cluster names this node, its lease does not admit new requests now.
-		return target{}, unavailable(reasonNoPrimary)
+		return target{}, noPrimary()
 	}
 
 	silent := primary.Silent && !g.gates.Alive(primary.Node)

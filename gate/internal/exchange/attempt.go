@@ -85,6 +85,7 @@ func (e *Exchange) Explain(ctx context.Context, failure *protocol.Failure) (_ *p
 			Reason:  "the request body is truncated or malformed",
 		}
 	case context.Cause(ctx) != nil:
+		failure.Kind = KindOf(context.Cause(ctx))
 		failure.Reason = context.Cause(ctx).Error()
 	default:
 		// The server is not at fault if it never got the request, or if the client has timed out.

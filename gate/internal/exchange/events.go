@@ -20,7 +20,7 @@ type Table struct{ attempts.Table[*Exchange] }
 // The reasons why an attempt ends early.
 var (
 	ErrLeaseOver    = errors.New("the primary's lease expired")
-	ErrDrained      = errors.New("switchover drain timeout exceeded")
+	ErrDrained      = errors.New(protocol.ReasonDrained)
 	ErrYielded      = fmt.Errorf("%w: another model needs the GPUs", ErrDrained)
 	ErrServerFailed = errors.New("the model server has failed")
 	ErrMoved        = errors.New("the server is draining")
@@ -30,6 +30,17 @@ var (
 	ErrAborted      = errors.New("the model server aborted the request")
 	ErrSlow         = errors.New("timed out reading the request body")
 )
+
+// KindOf returns the kind of the failure of an attempt that err has ended.
+func KindOf(err error) protocol.Kind {
+	switch {
+	case errors.Is(err, ErrYielded):
+		return protocol.KindYielded
+	case errors.Is(err, ErrDrained):
+		return protocol.KindDrained
+	}
+	return protocol.KindOther
+}
 
 // Causes are the errors with which events cancel attempts.
 var Causes = map[attempts.Event]error{

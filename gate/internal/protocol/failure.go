@@ -3,9 +3,29 @@
 package protocol
 
 import (
+	"cmp"
 	"net/http"
 	"strings"
 	"time"
+)
+
+// Kind is the cause of a failure, for the decisions of gates. They never read its reason.
+type Kind string
+
+// The kinds. A gate treats one that it does not know as KindOther.
+const (
+	// KindOther needs no special treatment. The empty value means the same.
+	KindOther Kind = "other"
+	// KindNoPrimary means that the gate has found no primary to send the request to.
+	KindNoPrimary Kind = "no-primary"
+	// KindDrained means that the timeout of a drain has cut the attempt.
+	KindDrained Kind = "drained"
+	// KindYielded is KindDrained at a spare that gives its GPUs to another model.
+	KindYielded Kind = "yielded"
+	// KindPrimaryOnly means that a member lets an application gate's request run only under the lease.
+	KindPrimaryOnly Kind = "primary-only"
+	// KindNoAppGates is how a member of release 0.3.0 or older refuses an application gate.
+	KindNoAppGates Kind = "no-application-gates"
 )
 
 // Failure is why a request got no response from a model server.
@@ -14,7 +34,9 @@ type Failure struct {
 	// Started is set if the server may have run some of the request.
 	Started bool
 	// Final is set if waiting would not help.
-	Final  bool
+	Final bool
+	Kind  Kind
+	// Reason is for people.
 	Reason string
 	Cause  error
 	// Code replaces the error code in the OpenAI API, unless it is empty.
@@ -38,11 +60,17 @@ func (f *Failure) Outcome() string {
 	return OutcomeNotStarted
 }
 
+// Describe sets the headers that tell another gate the failure's kind and reason.
+func (f *Failure) Describe(h http.Header) {
+	h.Set(HeaderFailure, string(cmp.Or(f.Kind, KindOther)))
+	h.Set(HeaderReason, f.Reason)
+}
+
 // Write reports the failure to another gate.
 func (f *Failure) Write(w http.ResponseWriter) {
 	h := w.Header()
 	h.Set(HeaderOutcome, f.Outcome())
-	h.Set(HeaderReason, f.Reason)
+	f.Describe(h)
 	if f.Refusal != "" {
 		h.Set(HeaderRefusal, f.Refusal)
 	}
@@ -55,17 +83,34 @@ func ReadFailure(h http.Header) *Failure {
 	f := &Failure{
 		Status:  http.StatusBadGateway,
 		Started: h.Get(HeaderOutcome) != OutcomeNotStarted,
+		Kind:    Kind(h.Get(HeaderFailure)),
 		Reason:  h.Get(HeaderReason),
 		Refusal: h.Get(HeaderRefusal),
 	}
+	if f.Kind == "" {
+		translateOlderGate(f)
+	}
+	return f
+}
+
+// translateOlderGate derives from a failure's reason what releases up to 0.6.0 do not send. It is
+// the only code that reads that text.
+func translateOlderGate(f *Failure) {
+	f.Kind = KindOther
 	switch {
-	case f.Refusal != "": // releases up to 0.3.0 send only the reason
+	case strings.Contains(f.Reason, ReasonYielded):
+		f.Kind = KindYielded
+	case strings.Contains(f.Reason, ReasonDrained):
+		f.Kind = KindDrained
+	case strings.Contains(f.Reason, ReasonPrimaryOnly):
+		f.Kind = KindPrimaryOnly
+	case f.Refusal != "": // releases up to 0.3.0 send none
 	case f.Reason == ReasonFull:
 		f.Refusal = RefusedFull
 	case strings.Contains(f.Reason, ReasonUnknownGate):
+		f.Kind = KindNoAppGates
 		f.Refusal = RefusedPass
 	}
-	return f
 }
 
 // UnavailableIf returns the failure of a request that did not start, or nil.

@@ -62,6 +62,8 @@ const (
 	HeaderModelVersion = "X-Ha-Model-Version"
 	// 0.6.0 request: respond with an Examination of the server, for the fields in the body.
 	HeaderExamine = "X-Ha-Examine"
+	// 0.7.0 response: Failure.Kind. See translateOlderGate for a response without it.
+	HeaderFailure = "X-Ha-Failure"
 )
 
 // Some agents retry a failed stream only if it has HeaderPublicID. HeaderShouldRetry overrides the
@@ -112,9 +114,11 @@ const (
 	// ReasonFull and ReasonUnknownGate are in HeaderReason, where releases without HeaderRefusal
 	// look for them.
 	ReasonFull, ReasonUnknownGate = "the model server is full", "does not know this gate"
-	// ReasonPrimaryOnly is in HeaderReason if a member lets an application gate's request run only
-	// under the lease.
+	// ReasonPrimaryOnly, ReasonDrained and ReasonYielded are in HeaderReason, where releases without
+	// HeaderFailure look for them.
 	ReasonPrimaryOnly = "allows this request only at the primary"
+	ReasonDrained     = "switchover drain timeout exceeded"
+	ReasonYielded     = ReasonDrained + ": another model needs the GPUs"
 	// NoEpoch in HeaderEpoch keeps a gate that lacks an endpoint from forwarding the call to its
 	// server.
 	NoEpoch = "18446744073709551615"
