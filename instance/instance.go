@@ -12,6 +12,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/instance/evidence"
+	"github.com/hastate/hastate/internal/health/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -91,6 +92,10 @@ type Status struct {
 	Epoch uint64
 	// Reason is why, for people.
 	Reason string
+	// Code is why, for hastate's own decisions. Other implementations of Instance leave it empty.
+	Code condition.Code
+	// SpareState is the state of a server on spare GPUs, and otherwise empty.
+	SpareState string
 	// Cause is the kind of evidence behind State, one of a few words, and Still for how long the
 	// engine has certainly made no step with requests running. Only presets have Still, and
 	// causes other than silence: see package verdict.

@@ -6,11 +6,13 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"strings"
 	"time"
 
 	"github.com/hastate/hastate/instance/evidence"
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/instance/verdict"
+	"github.com/hastate/hastate/internal/health/condition"
 	"github.com/hastate/hastate/internal/health/quality"
 	"github.com/hastate/hastate/internal/health/usable"
 	"github.com/hastate/hastate/internal/servers"
@@ -181,10 +183,16 @@ func (w *watching) addSuspicion(status Status) Status {
 	case w.answers.judge.NeedsRestart() && w.work.HasReplacement():
 		status.State = pb.InstanceState_INSTANCE_STATE_FAILED
 		status.Cause = causeAnswers
+		status.Code = condition.WrongAnswers
 		status.Reason = usable.WrongPrefix + wrong
 	case wrong != "":
+		status.Code = condition.WrongAnswers
+		if strings.HasSuffix(wrong, usable.Uncured) {
+			status.Code = condition.StillWrong
+		}
 		status.Reason = usable.WrongPrefix + wrong
 	case w.work.Stalled:
+		status.Code = condition.Stalled
 		status.Reason = text(usable.StalledPrefix + cmp.Or(status.Reason, "its requests get no output"))
 	}
 	return status

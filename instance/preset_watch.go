@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,6 +18,8 @@ import (
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/instance/verdict"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/health/condition"
+	"github.com/hastate/hastate/internal/health/usable"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -152,8 +155,24 @@ func differs(a, b Status) bool {
 	if (a.Suspicion.Unresponsive > 0) != (b.Suspicion.Unresponsive > 0) {
 		return true
 	}
-	return a.State != b.State || a.Cause != b.Cause || a.Reason != b.Reason || a.Role != b.Role || a.Epoch != b.Epoch ||
+	return a.State != b.State || a.Cause != b.Cause || a.Code != b.Code || a.Reason != b.Reason ||
+		a.Role != b.Role || a.Epoch != b.Epoch ||
 		!slices.EqualFunc(a.Models, b.Models, func(x, y *pb.ModelRef) bool { return proto.Equal(x, y) })
+}
+
+// codeOf returns the code of a verdict.
+func codeOf(v verdict.Verdict) condition.Code {
+	switch {
+	case v.State == pb.InstanceState_INSTANCE_STATE_LOADING && strings.Contains(v.Reason, usable.FirstRequest):
+		return condition.WarmingUp
+	case v.State != pb.InstanceState_INSTANCE_STATE_FAILED:
+		return condition.None
+	case verdict.MayBePrompt(v.Reason):
+		return condition.StalledInPrompt
+	case v.Cause == verdict.CauseDecode:
+		return condition.Stalled
+	}
+	return condition.Errors
 }
 
 // status is what to report.
@@ -162,6 +181,7 @@ func (w *watching) status() Status {
 	st := Status{
 		State:     v.State,
 		Cause:     string(v.Cause),
+		Code:      codeOf(v),
 		Reason:    text(v.Reason),
 		InFlight:  v.Evidence.Running,
 		Queued:    v.Evidence.Queued,
@@ -174,6 +194,7 @@ func (w *watching) status() Status {
 	st = w.addSuspicion(st)
 	if w.prepared(v.State) {
 		st.State = pb.InstanceState_INSTANCE_STATE_READY
+		st.Code = condition.OnDemand
 		st.Reason = ReasonOnDemand
 	}
 	if v.State != pb.InstanceState_INSTANCE_STATE_DOWN {

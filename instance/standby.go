@@ -5,10 +5,10 @@ package instance
 import (
 	"context"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/internal/health/condition"
 	"github.com/hastate/hastate/internal/servers"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -50,16 +50,12 @@ func (s Standby) Suspends() bool { return s == StandbySleep || s == StandbyCold 
 // Suspended returns the mode of an instance whose record shows a suspended standby, or "". A spare
 // that does not serve counts as cold.
 func Suspended(in *pb.Instance) Standby {
-	if in.GetState() == pb.InstanceState_INSTANCE_STATE_WARM {
-		switch in.GetReason() {
-		case ReasonAsleep:
-			return StandbySleep
-		case ReasonCold:
-			return StandbyCold
-		}
-		if strings.HasPrefix(in.GetReason(), ReasonSpare) {
-			return StandbyCold
-		}
+	switch code := condition.Of(in); {
+	case in.GetState() != pb.InstanceState_INSTANCE_STATE_WARM:
+	case code == condition.Asleep:
+		return StandbySleep
+	case code == condition.Cold, condition.SpareState(in) != "":
+		return StandbyCold
 	}
 	return ""
 }
@@ -135,6 +131,7 @@ func (a *attached) explainSleep(st Status) Status {
 		return st
 	}
 	if why := a.sleepFailure.Load(); st.State == pb.InstanceState_INSTANCE_STATE_WARM {
+		st.Code = condition.Asleep
 		st.Reason = ReasonAsleep
 	} else if why != nil && st.State == pb.InstanceState_INSTANCE_STATE_READY {
 		st.Reason = text(*why)

@@ -385,6 +385,7 @@ func (n *Node) openHolders() (err error) {
 				ready, _ := n.Ready()
 				return ready
 			},
+			FeatureLevel: n.machine.FeatureLevel,
 			OnRole:       n.tellGate(in.Group),
 			OnLease:      in.tellOf(n.cfg.Faults.OnLease),
 			Kill:         in.Kill,

@@ -43,7 +43,7 @@ func (n *Node) watchService(ctx context.Context, group string, history *serverlo
 		wasInPool = wasInPool || inPool
 		status := n.holders[group].Status().Status
 		switch {
-		case !usable.Serves(status.State, status.Reason):
+		case !usable.Serves(status.State, status.Code):
 			history.OutOfService(cmp.Or(status.Reason, describe.Enum("INSTANCE_STATE_", status.State)))
 		case wasInPool && !inPool:
 			history.OutOfService(n.whyNotInPool(group))

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/health/condition"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	"github.com/hastate/hastate/internal/primary/spare"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -45,7 +46,7 @@ func (s *Services) standbys(g *pb.Group, instances []*pb.Instance, asked canvass
 		case id == g.GetHolder():
 		case spare.Rests(in), spare.Is(in) && r.GetState() == pb.InstanceState_INSTANCE_STATE_WARM:
 			candidates = append(candidates, restingSpare(in, newest))
-		case ok && in.GetReason() != silentReason:
+		case ok && condition.Of(in) != condition.NodeSilent:
 			candidates = append(candidates, eligibility.Candidate(id, r))
 		default:
 			candidates = append(candidates, eligibility.FromRecord(in, newest))

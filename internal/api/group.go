@@ -7,10 +7,9 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/health/condition"
 	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -182,8 +181,7 @@ func (x *groupServer) shown(group string, want *pb.ModelRef) error {
 		if has.GetDigest() != "" || registered { // the node beside it has not looked yet if it was registered just now
 			return nil
 		}
-		if i.GetState() == pb.InstanceState_INSTANCE_STATE_READY &&
-			!strings.Contains(i.GetReason(), instance.ReasonOnDemand) {
+		if i.GetState() == pb.InstanceState_INSTANCE_STATE_READY && condition.Of(i) != condition.OnDemand {
 			silent = i.GetNodeId()
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/internal/health/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -115,6 +116,8 @@ func (s *Services) instances(group string, members []*pb.Member) []*pb.Instance 
 		if silent[inst.GetNodeId()] && !s.renewsLease(inst) {
 			inst = proto.CloneOf(inst)
 			inst.State = pb.InstanceState_INSTANCE_STATE_DOWN
+			inst.Code = condition.NodeSilent.Field()
+			inst.SpareState = ""
 			inst.Reason = silentReason
 		}
 		out = append(out, inst)

@@ -25,7 +25,7 @@ func (s *Services) addHistory(res *pb.StatusResponse, there surroundings) {
 	// The earliest start counts, because a voter may have restarted since.
 	res.ProblemSinceUnixMs = map[string]int64{}
 	for _, line := range res.GetProblems() {
-		key := problem.Key(line)
+		key := problem.OlderID(line)
 		var starts []int64
 		for _, report := range reports {
 			if start, ok := report.GetProblemStarts()[key]; ok {

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/hastate/hastate/internal/health/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -94,6 +95,7 @@ func (cuts cutLinks) exclude(asked canvasses, instances []*pb.Instance, leader s
 			}
 			asked[id][in.GetGroup()] = &pb.CanvassResponse{
 				State:           in.GetState(),
+				Code:            condition.Of(in).Field(),
 				Reason:          in.GetReason(),
 				ModelDigest:     in.GetModel().GetDigest(),
 				AppliedIndex:    applied,

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/internal/health/condition"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	"github.com/hastate/hastate/internal/primary/spare"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -20,6 +21,8 @@ func refreshSpares(instances []*pb.Instance, asked canvasses) {
 	for i, in := range instances {
 		if s := asked[in.GetNodeId()][in.GetGroup()].GetSpare(); s != nil && spare.Rests(in) {
 			instances[i] = proto.CloneOf(in)
+			instances[i].Code = condition.None.Field()
+			instances[i].SpareState = s.GetState()
 			instances[i].Reason = spare.Describe(s)
 		}
 	}

@@ -75,6 +75,9 @@ var addedAtLevel = [feature.Highest + 1][]string{
 		"ReportService.ago_ms",
 		"OUTAGE_CAUSE_REQUESTS_FAILING", "OUTAGE_CAUSE_UNREACHABLE",
 	},
+	feature.Level4: {
+		"Instance.code", "Instance.spare_state",
+	},
 }
 
 // RequiredLevel returns the feature level that a cluster needs before cmd may be appended to its

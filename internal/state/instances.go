@@ -22,6 +22,8 @@ func checkInstance(in *pb.Instance) *pb.Result {
 		checkNode(in.GetNodeId()),
 		checkText("address", in.GetAddress(), hastate.MaxURIBytes),
 		checkReason(in.GetReason()),
+		checkText("code", in.GetCode(), hastate.MaxNameBytes),
+		checkText("spare_state", in.GetSpareState(), hastate.MaxNameBytes),
 		checkModelText(in.GetModel()),
 		checkText("zone", in.GetTags().GetZone(), hastate.MaxNameBytes),
 		checkText("engine", in.GetEngine(), hastate.MaxTextBytes))

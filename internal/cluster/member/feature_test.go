@@ -18,11 +18,11 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// upgraded makes nodes report level 3 and a role certificate, now and in their last Hello.
+// upgraded makes nodes report level 4 and a role certificate, now and in their last Hello.
 func (w *world) upgraded(ids ...raft.ServerID) *world {
 	for _, id := range ids {
-		w.at[addr(id)].FeatureLevel, w.at[addr(id)].RoleCertificate = feature.Level3, true
-		w.seen[id] = Seen{FeatureLevel: feature.Level3, RoleCertificate: true}
+		w.at[addr(id)].FeatureLevel, w.at[addr(id)].RoleCertificate = feature.Level4, true
+		w.seen[id] = Seen{FeatureLevel: feature.Level4, RoleCertificate: true}
 	}
 	return w
 }
@@ -47,7 +47,7 @@ func TestFound(t *testing.T) {
 		want   string
 		waits  time.Duration
 	}{
-		"all founders are new": {func(*world) {}, "found c1 level=3 roles=true", 0},
+		"all founders are new": {func(*world) {}, "found c1 level=4 roles=true", 0},
 		"an existing cluster":  {func(w *world) { w.unborn = false }, "", 0},
 		"a 0.1.0 founder": {
 			func(w *world) { w.at[addr("n3")].FeatureLevel = 0 },
@@ -56,10 +56,10 @@ func TestFound(t *testing.T) {
 		},
 		"a founder without role": {
 			func(w *world) { w.at[addr("n3")].RoleCertificate = false },
-			"found c1 level=3 roles=false",
+			"found c1 level=4 roles=false",
 			0,
 		},
-		"a founder has crashed": {func(w *world) { w.silence("n3") }, "found c1 level=3 roles=true", 0},
+		"a founder has crashed": {func(w *world) { w.silence("n3") }, "found c1 level=4 roles=true", 0},
 		"a 0.1.0 one has crashed": {func(w *world) {
 			w.seen["n3"] = Seen{}
 			w.silence("n3")
@@ -69,7 +69,7 @@ func TestFound(t *testing.T) {
 			hello := w.at[addr("n3")]
 			neverHeard(w)
 			time.AfterFunc(founderInterval/2, func() { w.locked(func() { w.at[addr("n3")] = hello }) })
-		}, "found c1 level=3 roles=true", founderInterval},
+		}, "found c1 level=4 roles=true", founderInterval},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -91,15 +91,15 @@ func TestFound(t *testing.T) {
 func TestUpgrade(t *testing.T) {
 	w := newWorld("n1", "n2", "n3").upgraded("n2", "n3")
 	m := newMembership(t, w)
-	_, err := m.Upgrade(t.Context(), &pb.UpgradeClusterRequest{Level: 4})
-	wantRefusal(t, err, "level 3, not 4")
+	_, err := m.Upgrade(t.Context(), &pb.UpgradeClusterRequest{Level: 5})
+	wantRefusal(t, err, "level 4, not 5")
 	for _, step := range []struct {
 		dryRun   bool
 		previous uint32
 		did      string
-	}{{true, 1, ""}, {false, 1, "raise 3"}, {false, 3, "raise 3"}} {
+	}{{true, 1, ""}, {false, 1, "raise 4"}, {false, 4, "raise 4"}} {
 		resp, err := m.Upgrade(t.Context(), &pb.UpgradeClusterRequest{DryRun: step.dryRun})
-		if err != nil || resp.GetPreviousLevel() != step.previous || resp.GetLevel() != 3 || w.story() != step.did {
+		if err != nil || resp.GetPreviousLevel() != step.previous || resp.GetLevel() != 4 || w.story() != step.did {
 			t.Errorf("%+v: %v, %v, did %q", step, resp, err, w.story())
 		}
 	}
@@ -137,9 +137,9 @@ func TestUpgrade_LeadershipLostWhileAsking(t *testing.T) {
 }
 
 func TestJoin_BelowTheLevel(t *testing.T) {
-	const refusal = "node %s supports only feature level 1, but the cluster is at level 3"
+	const refusal = "node %s supports only feature level 1, but the cluster is at level 4"
 	w := newWorld("n1", "n2", "n3")
-	w.level = feature.Level3
+	w.level = feature.Level4
 	w.newcomer("n4", addr("n4"))
 	m := newMembership(t, w)
 	for _, id := range []string{"n4", "n2"} { // a new node, and a member that was rolled back
@@ -156,7 +156,7 @@ func TestJoin_BelowTheLevel(t *testing.T) {
 		NodeId:       "n4",
 		Address:      addr("n4"),
 		Empty:        true,
-		FeatureLevel: feature.Level3,
+		FeatureLevel: feature.Level4,
 	})
 	if err != nil {
 		t.Error(err)
@@ -167,7 +167,7 @@ func TestJoin_BelowTheLevel(t *testing.T) {
 type lateUpgrade struct{ *world }
 
 func (l lateUpgrade) Propose(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
-	l.locked(func() { l.level = feature.Level3 })
+	l.locked(func() { l.level = feature.Level4 })
 	return l.world.Propose(ctx, cmd)
 }
 
@@ -193,13 +193,13 @@ func TestFeatureLevels(t *testing.T) {
 			t.Errorf("got %v", got)
 		}
 	}
-	check(1, 0, map[string]uint32{"n1": 3, "n2": 3, "n3": 1})
+	check(1, 0, map[string]uint32{"n1": 4, "n2": 4, "n3": 1})
 	delete(w.seen, "n3")
-	check(1, 0, map[string]uint32{"n1": 3, "n2": 3})
+	check(1, 0, map[string]uint32{"n1": 4, "n2": 4})
 	w.upgraded("n3")
-	check(1, 3, map[string]uint32{"n1": 3, "n2": 3, "n3": 3})
-	w.level = feature.Level3
-	check(3, 0, map[string]uint32{"n1": 3, "n2": 3, "n3": 3})
+	check(1, 4, map[string]uint32{"n1": 4, "n2": 4, "n3": 4})
+	w.level = feature.Level4
+	check(4, 0, map[string]uint32{"n1": 4, "n2": 4, "n3": 4})
 	w.unborn = true
 	check(0, 0, nil)
 }

@@ -6,47 +6,36 @@ package usable
 
 import (
 	"slices"
-	"strings"
 
+	"github.com/hastate/hastate/internal/health/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// These begin the reason of a READY server that gets balanced requests only if no other can take
-// them. Do not change them: the reason is in the instance's record, where other nodes read it.
+// The wording of some conditions. No decision reads it.
 const (
 	StalledPrefix = "stalled: "
 	WrongPrefix   = "wrong answers: "
+	FirstRequest  = "its first request has not finished"
+	Uncured       = ", also after a restart"
 )
 
-// Serves reports whether a server with that state and reason can serve requests.
-func Serves(state pb.InstanceState, reason string) bool {
-	avoided := strings.HasPrefix(reason, StalledPrefix) || strings.HasPrefix(reason, WrongPrefix)
-	return state == pb.InstanceState_INSTANCE_STATE_READY && !avoided
+// Serves reports whether a server with that state and code can serve requests.
+func Serves(state pb.InstanceState, code condition.Code) bool {
+	return state == pb.InstanceState_INSTANCE_STATE_READY && !code.Ejects()
 }
-
-// FirstRequest is in the reason of a server that is LOADING only because its first request is slow.
-// Other nodes read it too.
-const FirstRequest = "its first request has not finished"
 
 // WarmsUp reports whether a server is out of service only until its first request ends. A client that
 // called it directly would wait for that.
 func WarmsUp(record *pb.Instance) bool {
 	loading := record.GetState() == pb.InstanceState_INSTANCE_STATE_LOADING
-	return loading && strings.Contains(record.GetReason(), FirstRequest)
+	return loading && condition.Of(record) == condition.WarmingUp
 }
-
-// RestartingPrefix begins the reason of a server that has worked, and is starting again. Other nodes
-// read it too. The reasons with which a reload or a rollout stops a server begin in the same way.
-const RestartingPrefix = "restarting"
 
 // Restarts reports whether a server's node expects it back from a restart.
 func Restarts(record *pb.Instance) bool {
 	ready := record.GetState() == pb.InstanceState_INSTANCE_STATE_READY
-	return !ready && strings.HasPrefix(record.GetReason(), RestartingPrefix)
+	return !ready && condition.Of(record) == condition.Restarting
 }
-
-// Uncured ends the reason of a server that is still wrong after a restart.
-const Uncured = ", also after a restart"
 
 // OtherServes reports whether a group has a server besides that of the node self which can serve,
 // now or once it is woken. If servers are wrong together, one of them counts too, so that they are
@@ -58,11 +47,11 @@ func OtherServes(records []*pb.Instance, self string, inContact func(node string
 	return slices.ContainsFunc(records, func(record *pb.Instance) bool {
 		node := record.GetNodeId()
 		state := record.GetState()
-		reason := record.GetReason()
+		code := condition.Of(record)
 
 		suspended := state == pb.InstanceState_INSTANCE_STATE_WARM
-		wrong := state == pb.InstanceState_INSTANCE_STATE_READY && strings.HasPrefix(reason, WrongPrefix)
-		staysUp := wrong && (node > self || strings.HasSuffix(reason, Uncured))
-		return node != self && (Serves(state, reason) || suspended || staysUp) && inContact(node)
+		ready := state == pb.InstanceState_INSTANCE_STATE_READY
+		staysUp := ready && (code == condition.StillWrong || code == condition.WrongAnswers && node > self)
+		return node != self && (Serves(state, code) || suspended || staysUp) && inContact(node)
 	})
 }

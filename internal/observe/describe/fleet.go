@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/hastate/hastate/internal/health/condition"
 	"github.com/hastate/hastate/internal/health/usable"
 	"github.com/hastate/hastate/internal/primary/spare"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -144,6 +145,7 @@ func NewPool(g *pb.Group, st *pb.StatusResponse) (p Pool) {
 				s.Share = fmt.Sprintf("%.0f%%", 100*float64(s.Load.GetRequests())/float64(requests))
 			}
 			s.Status = InstanceState(s.Instance)
+			code := condition.Of(s.Instance)
 			ready := s.GetState() == pb.InstanceState_INSTANCE_STATE_READY
 			// A primary keeps its lease through these for a while.
 			unusable := s.GetState() == pb.InstanceState_INSTANCE_STATE_FAILED ||
@@ -155,9 +157,9 @@ func NewPool(g *pb.Group, st *pb.StatusResponse) (p Pool) {
 				s.Why = ""
 			case id == state.Holder && st.GetFailingPrimaries()[g.GetName()] != "":
 				s.Status = "failing"
-			case ready && strings.HasPrefix(s.Why, usable.WrongPrefix):
+			case ready && (code == condition.WrongAnswers || code == condition.StillWrong):
 				s.Status = "failing"
-			case ready && strings.HasPrefix(s.Why, usable.StalledPrefix):
+			case ready && code.Ejects():
 				s.Status = "stalled"
 				s.Why = strings.TrimPrefix(s.Why, usable.StalledPrefix)
 			case s.Load.GetInPool(), id == state.Holder && state.Phase == Serving && !unusable:

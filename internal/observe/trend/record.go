@@ -77,7 +77,7 @@ func (r *Record) add(st *pb.StatusResponse, now time.Time, inherit func(group st
 	// The status has the earliest start that any voter knows, this one included.
 	starts := map[string]int64{}
 	for _, line := range st.GetProblems() {
-		starts[problem.Key(line)] = cmp.Or(st.GetProblemSinceUnixMs()[line], now.UnixMilli())
+		starts[problem.OlderID(line)] = cmp.Or(st.GetProblemSinceUnixMs()[line], now.UnixMilli())
 	}
 
 	r.mu.Lock()

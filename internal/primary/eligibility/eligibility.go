@@ -6,17 +6,13 @@
 package eligibility
 
 import (
-	"strings"
 	"time"
 
 	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/internal/health/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
-
-// Unfenced begins the reason of an instance that cannot take over because it could not be fenced.
-// The reason is also stored in the instance's record, where FromRecord finds it.
-const Unfenced = "it cannot be fenced: "
 
 // Preference returns what a group requires of its next primary. r is the group's newest rollout,
 // or nil. newest is the highest applied log index known.
@@ -70,7 +66,7 @@ func FromRecord(in *pb.Instance, applied uint64) election.Candidate {
 		ModelDigest:     in.GetModel().GetDigest(),
 		AppliedIndex:    applied,
 		Tags:            in.GetTags(),
-		Unwilling:       strings.HasPrefix(in.GetReason(), Unfenced),
+		Unwilling:       condition.Of(in) == condition.Unfenced,
 		UnwillingReason: in.GetReason(),
 		Reason:          in.GetReason(),
 	}

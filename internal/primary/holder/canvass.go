@@ -11,6 +11,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/health/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -26,12 +27,20 @@ func (h *Holder) Canvass(ctx context.Context, req *pb.CanvassRequest) *pb.Canvas
 	if snap.Ailing != 0 {
 		ailing = h.cfg.Clock.Now().Sub(snap.Ailing)
 	}
+	code := condition.None
+	if reason == snap.Status.Reason { // otherwise the holder knows better than the instance
+		code = codeOf(snap.Status)
+	}
+	if !h.cfg.hasCodes() {
+		reason = condition.ForOlderNodes(code, state, reason)
+	}
 	unwilling := snap.unwilling(h.cfg.Clock.Now())
 	resp := &pb.CanvassResponse{
 		Present:         true,
 		AilingMs:        clock.Millis(ailing),
 		RunningMs:       clock.Millis(h.cfg.Clock.Now().Sub(h.startedAt)),
 		State:           state,
+		Code:            code.Field(),
 		Reason:          input.RecordText(reason),
 		ModelDigest:     snap.Status.Model.GetDigest(),
 		AppliedIndex:    applied,

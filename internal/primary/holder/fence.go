@@ -17,7 +17,6 @@ import (
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/health/watchdog"
-	"github.com/hastate/hastate/internal/primary/eligibility"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -473,5 +472,5 @@ func (m *machine) whyUnfenced() string {
 			cause = lacks // what the server lacks comes last, and would not fit otherwise
 		}
 	}
-	return input.RecordText(eligibility.Unfenced + remedy + cause)
+	return input.RecordText("it cannot be fenced: " + remedy + cause)
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/timeralign"
+	"github.com/hastate/hastate/internal/health/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -258,7 +259,7 @@ func TestMachineLosesLease(t *testing.T) {
 		}},
 		{"the former primary was ended for a long prompt, maybe", false, func(s *script) {
 			const prompt = "its engine made no step for 2m0s, longer than a prompt may take"
-			stuck := Status{State: pb.InstanceState_INSTANCE_STATE_FAILED, Reason: prompt}
+			stuck := Status{State: pb.InstanceState_INSTANCE_STATE_FAILED, Code: condition.StalledInPrompt}
 			s.do(90*ms, evStateRead{previousFailure: "the instance has failed: " + prompt})
 			s.expect(100*ms, evStatus{status: stuck}, "")
 			s.do(110*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_READY}})
@@ -267,10 +268,11 @@ func TestMachineLosesLease(t *testing.T) {
 			s.expect(140*ms, evStatus{status: stuck}, "STANDBY 5, demote 5 ABORT")
 		}},
 		{"the same, and it has hung as well", false, func(s *script) {
-			const prompt = "its engine made no step for 2m0s, longer than a prompt may take"
-			s.do(90*ms, evStateRead{previousFailure: prompt})
-			s.expect(100*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_FAILED, Reason: prompt}},
-				"")
+			// The next primary recognizes this one's reason, whatever the instance has said.
+			stuck := Status{State: pb.InstanceState_INSTANCE_STATE_FAILED, Code: condition.StalledInPrompt}
+			former := machine{known: true, status: stuck}
+			s.do(90*ms, evStateRead{previousFailure: former.whyCannotServe()})
+			s.expect(100*ms, evStatus{status: stuck}, "")
 			if got := s.m.hold.graceEnd.Sub(at(100 * ms)); got != gracePeriod {
 				s.t.Errorf("it gets %v more", got)
 			}

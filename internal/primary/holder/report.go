@@ -9,9 +9,12 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/health/condition"
+	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -162,9 +165,15 @@ func (l *loop) instanceRecord() *pb.Instance {
 	}
 
 	// What the holder knows against the instance takes precedence over the instance's own reason.
-	reason := cmp.Or(m.whyUnable(), m.whyLacksModel(), m.status.Reason)
-	if state == pb.InstanceState_INSTANCE_STATE_READY {
-		reason = cmp.Or(m.whyUnfenced(), reason)
+	code := codeOf(m.status)
+	reason := m.status.Reason
+	if why := cmp.Or(m.whyUnable(), m.whyLacksModel()); why != "" {
+		code = condition.None
+		reason = why
+	}
+	if why := m.whyUnfenced(); why != "" && state == pb.InstanceState_INSTANCE_STATE_READY {
+		code = condition.Unfenced
+		reason = why
 	}
 	if m.held() && m.inGracePeriod() {
 		reason = reasonGracePeriod + ": " + m.status.Reason
@@ -180,5 +189,23 @@ func (l *loop) instanceRecord() *pb.Instance {
 		Tags:    l.cfg.Tags,
 		Engine:  input.RecordText(engine),
 	}
+	if l.cfg.hasCodes() {
+		record.Code = code.Field()
+		record.SpareState = m.status.SpareState
+	} else {
+		record.Reason = input.RecordText(condition.ForOlderNodes(code, state, reason))
+	}
 	return proto.Clone(record).(*pb.Instance)
 }
+
+// codeOf returns the code of a status. An embedder's Instance sets none, and marks a suspended
+// standby with instance.ReasonAsleep or instance.ReasonCold.
+func codeOf(status instance.Status) condition.Code {
+	if status.Code == condition.None && status.State == pb.InstanceState_INSTANCE_STATE_WARM {
+		return condition.FromText(status.State, status.Reason)
+	}
+	return status.Code
+}
+
+// hasCodes reports whether all nodes read codes.
+func (c *Config) hasCodes() bool { return c.FeatureLevel != nil && c.FeatureLevel() >= feature.Level4 }

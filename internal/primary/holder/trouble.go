@@ -6,8 +6,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/hastate/hastate/instance/verdict"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/health/condition"
+	"github.com/hastate/hastate/internal/state/cause"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -133,6 +134,9 @@ func (m *machine) whyCannotServe() string {
 	case status.Gone:
 		return withReason("the instance's process is gone")
 	case status.State == pb.InstanceState_INSTANCE_STATE_FAILED && !m.inGracePeriod():
+		if status.Code == condition.StalledInPrompt && !cause.MayBePrompt(status.Reason) {
+			return withReason("the instance has failed, stalled for " + cause.PromptText) // see inGracePeriod
+		}
 		return withReason("the instance has failed")
 	case status.State == pb.InstanceState_INSTANCE_STATE_DOWN:
 		return withReason("the instance is down")
@@ -190,7 +194,7 @@ func (m *machine) tickGracePeriod(now clock.Instant) {
 // otherwise fail one primary after the other.
 func (m *machine) inGracePeriod() bool {
 	stalled := m.status.State == pb.InstanceState_INSTANCE_STATE_FAILED && !m.status.Gone
-	return stalled && verdict.MayBePrompt(m.status.Reason) && verdict.MayBePrompt(m.previousFailure)
+	return stalled && m.status.Code == condition.StalledInPrompt && cause.MayBePrompt(m.previousFailure)
 }
 
 // loadingEnd returns until when a new primary may report LOADING. It gets one lease of time,

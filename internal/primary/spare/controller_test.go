@@ -15,7 +15,7 @@ import (
 
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/health/usable"
+	"github.com/hastate/hastate/internal/health/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -34,7 +34,7 @@ type rig struct {
 	sleeps, startFails, wakeFails bool
 	// readyAt is zero unless the server is awake or starting.
 	readyAt time.Time
-	reason  string
+	code    condition.Code
 	starts  int
 	joins   int
 }
@@ -128,7 +128,7 @@ func (r *rig) Watch(ctx context.Context, report func(instance.Status)) error {
 	for retry.Sleep(ctx, tick) == nil {
 		status := instance.Status{State: pb.InstanceState_INSTANCE_STATE_READY}
 		r.locked(func() {
-			status.Reason = r.reason
+			status.Code = r.code
 			if r.readyAt.IsZero() {
 				status.State = pb.InstanceState_INSTANCE_STATE_WARM
 			} else if time.Now().Before(r.readyAt) {
@@ -308,7 +308,7 @@ func TestController_WrongServerCallsTheNextSpare(t *testing.T) {
 	withRig(t, func(r *rig) {
 		lost := Server{Down: time.Minute}
 		r.setServer(lost)
-		r.locked(func() { r.reason = usable.WrongPrefix + "they are empty" })
+		r.locked(func() { r.code = condition.WrongAnswers })
 		view := View{Current: true, Servers: []Server{lost}, Spares: []*pb.Spare{r.expect(time.Minute, Serving, 1)}}
 		if next := new(Policy).Decide(zero, idleSpare("g", "z", "1"), view, NoBackoff); next.Need != noServer {
 			r.t.Errorf("the next spare: %+v", next)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/health/condition"
 	"github.com/hastate/hastate/internal/health/usable"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -161,7 +162,7 @@ func (o *Observer) needsAttention(record *pb.Instance) bool {
 	if isSpare(record) {
 		return StateOf(record) != StandingBy
 	}
-	return !usable.Serves(record.GetState(), record.GetReason()) || !o.Answers(record.GetNodeId())
+	return !usable.Serves(record.GetState(), condition.Of(record)) || !o.Answers(record.GetNodeId())
 }
 
 // addToView adds what is known about one instance to a view. primary is Cluster.Primary. It needs
@@ -213,10 +214,10 @@ func (o *Observer) serverState(record *pb.Instance, polled *peer, primary string
 	server := Server{Node: record.GetNodeId()}
 	response := polled.currentResponse(now)
 	state := record.GetState()
-	reason := record.GetReason()
+	code := condition.Of(record)
 	if response != nil { // it is newer than the record
 		state = response.GetState()
-		reason = response.GetReason()
+		code = condition.OfCandidate(response)
 	}
 
 	// A silent node is unreachable only if the cluster misses it too. Otherwise the fault may be in
@@ -224,7 +225,7 @@ func (o *Observer) serverState(record *pb.Instance, polled *peer, primary string
 	unreachable := polled.silent(now) && !o.seenByCluster(server.Node, primary)
 	// The primary counts as up even while it reports no usable model.
 	isLivePrimary := state == pb.InstanceState_INSTANCE_STATE_LIVE && server.Node == primary
-	serves := usable.Serves(state, reason) || isLivePrimary
+	serves := usable.Serves(state, code) || isLivePrimary
 	if serves && !unreachable {
 		polled.downSince = time.Time{}
 		return server

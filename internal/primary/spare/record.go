@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/health/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -46,22 +47,13 @@ const (
 // StepsBack reports whether the recorded reason of a switchover is ReasonStepsBack.
 func StepsBack(reason string) bool { return strings.HasSuffix(reason, ReasonStepsBack) }
 
-// Describe returns the reason of a spare's instance. StateOf parses it.
+// Describe returns the reason of a spare's instance. Older nodes parse it.
 func Describe(spare *pb.Spare) string {
 	return instance.ReasonSpare + spare.GetGpus() + ": " + spare.GetState() + ": " + spare.GetReason()
 }
 
 // StateOf returns the state in the record of a spare, or "" for another instance.
-func StateOf(record *pb.Instance) string {
-	description, ok := strings.CutPrefix(record.GetReason(), instance.ReasonSpare)
-	if !ok {
-		return ""
-	}
-	// The description is "GPUs: state: reason".
-	_, afterGPUs, _ := strings.Cut(description, ": ")
-	state, _, _ := strings.Cut(afterGPUs, ": ")
-	return state
-}
+func StateOf(record *pb.Instance) string { return condition.SpareState(record) }
 
 // Is reports whether an instance is a spare.
 func Is(record *pb.Instance) bool { return StateOf(record) != "" }

@@ -3,6 +3,7 @@
 package spare
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -78,6 +79,7 @@ func (c *Controller) reportInstance() {
 			Started: status.Started,
 		}
 	}
+	status.SpareState = c.published.GetState()
 	status.Reason = input.RecordText(reason)
 	if c.report != nil {
 		c.report(status)
@@ -89,7 +91,7 @@ func (c *Controller) reportInstance() {
 func (c *Controller) publish() {
 	before := c.published
 	c.published = c.currentStatus()
-	if Describe(before) == Describe(c.published) {
+	if before.GetState() == c.published.GetState() && Describe(before) == Describe(c.published) {
 		return
 	}
 	if c.published.GetState() != before.GetState() {
@@ -134,8 +136,8 @@ func (c *Controller) currentStatus() *pb.Spare {
 	}
 	// The group's next spare must not count on one whose server is stalled or wrong.
 	isReady := c.status.State == pb.InstanceState_INSTANCE_STATE_READY
-	if c.phase == serving && isReady && !usable.Serves(c.status.State, c.status.Reason) {
-		status.Failure = c.status.Reason
+	if c.phase == serving && isReady && !usable.Serves(c.status.State, c.status.Code) {
+		status.Failure = cmp.Or(c.status.Reason, string(c.status.Code))
 	}
 	status.Gpus, status.Locks = c.cfg.Process.GPUs()
 	if took, _ := c.lastStart(processRuns); took > 0 {

@@ -14,6 +14,7 @@ import (
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/instance/verdict"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/health/condition"
 	"github.com/hastate/hastate/internal/health/watchdog"
 	"github.com/hastate/hastate/internal/process/serverlog"
 	"github.com/hastate/hastate/internal/servers"
@@ -169,10 +170,15 @@ func (a *attached) view(seen instance.Status, s State) instance.Status {
 		return gone(seen, s)
 	case Unclear:
 		seen.State = pb.InstanceState_INSTANCE_STATE_DOWN
+		seen.Code = condition.None
 		seen.Reason = cmp.Or(s.Reason, "killing model server processes left by a previous hanode")
 		return seen
 	case Ending:
 		seen.State = pb.InstanceState_INSTANCE_STATE_DOWN
+		seen.Code = condition.None
+		if s.reloaded {
+			seen.Code = condition.Restarting
+		}
 		seen.Reason = s.Reason
 		if s.Ordered { // it may finish its work
 			seen.State = pb.InstanceState_INSTANCE_STATE_DRAINING
@@ -201,14 +207,17 @@ func hasModel(s pb.InstanceState) bool {
 // gone is the status of a server that does not run.
 func gone(seen instance.Status, s State) instance.Status {
 	state := pb.InstanceState_INSTANCE_STATE_DOWN
+	code := condition.None
 	if s.Phase == Failed {
 		state = pb.InstanceState_INSTANCE_STATE_FAILED
+		code = condition.CrashLoop
 	}
 	return instance.Status{
 		State:   state,
 		Gone:    true,
 		Role:    pb.Role_ROLE_STANDBY,
 		Epoch:   seen.Epoch,
+		Code:    code,
 		Reason:  s.Reason,
 		Started: s.Model,
 	}

@@ -104,6 +104,8 @@ type State struct {
 	Next string
 	// adopted is set if a previous process started this life, and may have promoted it.
 	adopted bool
+	// reloaded is set while this life ends because a reload has changed how it must be started.
+	reloaded bool
 	// killedFailing is set if this life was killed after it had failed. Its history calls that a crash.
 	killedFailing bool
 	// lastExit is why the previous process exited, for a watcher that has missed the phase Gone.

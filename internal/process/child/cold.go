@@ -10,6 +10,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/health/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -69,6 +70,7 @@ func (a *attached) Suspend(ctx context.Context) error {
 func (a *attached) coldStatus(seen instance.Status, s State) instance.Status {
 	st := gone(seen, s)
 	st.State = pb.InstanceState_INSTANCE_STATE_WARM
+	st.Code = condition.Cold
 	st.Reason = instance.ReasonCold
 	st.Gone = false
 	st.Stopped = true

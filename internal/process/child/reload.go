@@ -97,6 +97,7 @@ func (c *Child) Adopt(r *Released, pipes []*os.File, keep bool) error {
 		c.set(func(s *State) {
 			s.Phase = Ending
 			s.Ordered = true
+			s.reloaded = true
 			s.Reason = reason
 			s.Suspended = c.gpus != nil
 		})

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/internal/health/usable"
+	"github.com/hastate/hastate/internal/health/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -70,6 +70,9 @@ func (a *attached) awaitStart(s State, now instance.Status) instance.Status {
 		a.child.crashed(s.Life, fmt.Sprintf("the model server was not ready within %v: %s", limit, now.Reason))
 	}
 	restarting := lasts > 0 && lasts < maxRestart && a.child.lastStartSucceeded()
+	if restarting && now.Code != condition.WarmingUp {
+		now.Code = condition.Restarting
+	}
 	now.Reason = describeStart(now.Reason, lasts, restarting)
 	return now
 }
@@ -82,7 +85,7 @@ func describeStart(reason string, lasts time.Duration, restarting bool) string {
 	}
 	activity := "starting"
 	if restarting {
-		activity = usable.RestartingPrefix
+		activity = "restarting"
 	}
 	if lasts >= time.Minute {
 		activity += fmt.Sprintf(" for %d min", int(lasts.Minutes()))

@@ -18,8 +18,10 @@ const (
 	Level2 uint32 = 2
 	// Level3 adds the ancestry of backups and failsafe lease renewals.
 	Level3 uint32 = 3
+	// Level4 adds codes to the records of instances.
+	Level4 uint32 = 4
 	// Highest is the highest level that this binary supports.
-	Highest = Level3
+	Highest = Level4
 )
 
 // Of returns the level that a field of a message or record stands for. An absent one means Level1.

@@ -475,7 +475,8 @@ type StatusResponse struct {
 	UptimeMs  uint64      `protobuf:"varint,15,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"`
 	// Name of the timeout profile.
 	Profile string `protobuf:"bytes,16,opt,name=profile,proto3" json:"profile,omitempty"`
-	// What is wrong, one line each; empty if nothing is. With ask_others also at the nodes that can be reached.
+	// What is wrong, one line for each observation; empty if nothing is. With ask_others also at the nodes that can be
+	// reached. The text is for people. Programs read problem_details.
 	Problems []string `protobuf:"bytes,17,rep,name=problems,proto3" json:"problems,omitempty"`
 	// Log index that state_hash is of.
 	HashIndex uint64 `protobuf:"varint,18,opt,name=hash_index,json=hashIndex,proto3" json:"hash_index,omitempty"`
@@ -507,8 +508,10 @@ type StatusResponse struct {
 	Uptimes []*ServerUptime `protobuf:"bytes,80,rep,name=uptimes,proto3" json:"uptimes,omitempty"`
 	// When a voter first saw each of problems, by its text. One that is only seconds old is missing. It needs ask_others.
 	ProblemSinceUnixMs map[string]int64 `protobuf:"bytes,81,rep,name=problem_since_unix_ms,json=problemSinceUnixMs,proto3" json:"problem_since_unix_ms,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// What is wrong, one entry for each cause. Releases up to 0.6.0 send none.
+	ProblemDetails []*Problem `protobuf:"bytes,82,rep,name=problem_details,json=problemDetails,proto3" json:"problem_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -765,6 +768,158 @@ func (x *StatusResponse) GetProblemSinceUnixMs() map[string]int64 {
 	return nil
 }
 
+func (x *StatusResponse) GetProblemDetails() []*Problem {
+	if x != nil {
+		return x.ProblemDetails
+	}
+	return nil
+}
+
+// Problem is something that an operator should fix. Its subject is host, node_id, group, key and item, of which those
+// that do not apply are empty.
+type Problem struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A stable word such as "disk-full". The troubleshooting page has an entry for each.
+	Code string `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
+	// The host, as in the addresses of its nodes.
+	Host   string `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
+	NodeId string `protobuf:"bytes,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	// The model. With node_id, the subject is that node's model server.
+	Group string `protobuf:"bytes,4,opt,name=group,proto3" json:"group,omitempty"`
+	// The name of a client's API key.
+	Key string `protobuf:"bytes,5,opt,name=key,proto3" json:"key,omitempty"`
+	// What else tells the problem from others with its code, such as a task or the other end of a link.
+	Item string `protobuf:"bytes,6,opt,name=item,proto3" json:"item,omitempty"`
+	// What was observed, for people.
+	Evidence string `protobuf:"bytes,7,opt,name=evidence,proto3" json:"evidence,omitempty"`
+	// What to do, for people. It may be empty.
+	Advice string `protobuf:"bytes,8,opt,name=advice,proto3" json:"advice,omitempty"`
+	// When a voter first saw it; 0 if it is only seconds old. It needs ask_others.
+	SinceUnixMs int64 `protobuf:"varint,9,opt,name=since_unix_ms,json=sinceUnixMs,proto3" json:"since_unix_ms,omitempty"`
+	// The node that has observed it; empty if it follows from the cluster's state.
+	ReportedBy string `protobuf:"bytes,10,opt,name=reported_by,json=reportedBy,proto3" json:"reported_by,omitempty"`
+	// The whole line, as in StatusResponse.problems.
+	Text string `protobuf:"bytes,11,opt,name=text,proto3" json:"text,omitempty"`
+	// Its consequences, and other nodes' reports of it.
+	Related       []*Problem `protobuf:"bytes,12,rep,name=related,proto3" json:"related,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Problem) Reset() {
+	*x = Problem{}
+	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Problem) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Problem) ProtoMessage() {}
+
+func (x *Problem) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Problem.ProtoReflect.Descriptor instead.
+func (*Problem) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Problem) GetCode() string {
+	if x != nil {
+		return x.Code
+	}
+	return ""
+}
+
+func (x *Problem) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *Problem) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *Problem) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *Problem) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *Problem) GetItem() string {
+	if x != nil {
+		return x.Item
+	}
+	return ""
+}
+
+func (x *Problem) GetEvidence() string {
+	if x != nil {
+		return x.Evidence
+	}
+	return ""
+}
+
+func (x *Problem) GetAdvice() string {
+	if x != nil {
+		return x.Advice
+	}
+	return ""
+}
+
+func (x *Problem) GetSinceUnixMs() int64 {
+	if x != nil {
+		return x.SinceUnixMs
+	}
+	return 0
+}
+
+func (x *Problem) GetReportedBy() string {
+	if x != nil {
+		return x.ReportedBy
+	}
+	return ""
+}
+
+func (x *Problem) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+func (x *Problem) GetRelated() []*Problem {
+	if x != nil {
+		return x.Related
+	}
+	return nil
+}
+
 // FleetRevision says whether the hosts match the fleet file.
 type FleetRevision struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -780,7 +935,7 @@ type FleetRevision struct {
 
 func (x *FleetRevision) Reset() {
 	*x = FleetRevision{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -792,7 +947,7 @@ func (x *FleetRevision) String() string {
 func (*FleetRevision) ProtoMessage() {}
 
 func (x *FleetRevision) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -805,7 +960,7 @@ func (x *FleetRevision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FleetRevision.ProtoReflect.Descriptor instead.
 func (*FleetRevision) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *FleetRevision) GetRevision() uint64 {
@@ -846,7 +1001,7 @@ type ResumeSupport struct {
 
 func (x *ResumeSupport) Reset() {
 	*x = ResumeSupport{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -858,7 +1013,7 @@ func (x *ResumeSupport) String() string {
 func (*ResumeSupport) ProtoMessage() {}
 
 func (x *ResumeSupport) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -871,7 +1026,7 @@ func (x *ResumeSupport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeSupport.ProtoReflect.Descriptor instead.
 func (*ResumeSupport) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ResumeSupport) GetGroup() string {
@@ -928,7 +1083,7 @@ type ReplicaLag struct {
 
 func (x *ReplicaLag) Reset() {
 	*x = ReplicaLag{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -940,7 +1095,7 @@ func (x *ReplicaLag) String() string {
 func (*ReplicaLag) ProtoMessage() {}
 
 func (x *ReplicaLag) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -953,7 +1108,7 @@ func (x *ReplicaLag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaLag.ProtoReflect.Descriptor instead.
 func (*ReplicaLag) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ReplicaLag) GetNodeId() string {
@@ -1006,7 +1161,7 @@ type Quorum struct {
 
 func (x *Quorum) Reset() {
 	*x = Quorum{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1018,7 +1173,7 @@ func (x *Quorum) String() string {
 func (*Quorum) ProtoMessage() {}
 
 func (x *Quorum) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1031,7 +1186,7 @@ func (x *Quorum) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quorum.ProtoReflect.Descriptor instead.
 func (*Quorum) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Quorum) GetVoters() uint32 {
@@ -1075,7 +1230,7 @@ type Standbys struct {
 
 func (x *Standbys) Reset() {
 	*x = Standbys{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1087,7 +1242,7 @@ func (x *Standbys) String() string {
 func (*Standbys) ProtoMessage() {}
 
 func (x *Standbys) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1100,7 +1255,7 @@ func (x *Standbys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Standbys.ProtoReflect.Descriptor instead.
 func (*Standbys) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Standbys) GetGroup() string {
@@ -1157,7 +1312,7 @@ type IneligibleStandby struct {
 
 func (x *IneligibleStandby) Reset() {
 	*x = IneligibleStandby{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1169,7 +1324,7 @@ func (x *IneligibleStandby) String() string {
 func (*IneligibleStandby) ProtoMessage() {}
 
 func (x *IneligibleStandby) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1182,7 +1337,7 @@ func (x *IneligibleStandby) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IneligibleStandby.ProtoReflect.Descriptor instead.
 func (*IneligibleStandby) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *IneligibleStandby) GetNodeId() string {
@@ -1209,7 +1364,7 @@ type ListMembersRequest struct {
 
 func (x *ListMembersRequest) Reset() {
 	*x = ListMembersRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1221,7 +1376,7 @@ func (x *ListMembersRequest) String() string {
 func (*ListMembersRequest) ProtoMessage() {}
 
 func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1234,7 +1389,7 @@ func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersRequest.ProtoReflect.Descriptor instead.
 func (*ListMembersRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListMembersRequest) GetLevel() ReadLevel {
@@ -1254,7 +1409,7 @@ type ListMembersResponse struct {
 
 func (x *ListMembersResponse) Reset() {
 	*x = ListMembersResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1266,7 +1421,7 @@ func (x *ListMembersResponse) String() string {
 func (*ListMembersResponse) ProtoMessage() {}
 
 func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1279,7 +1434,7 @@ func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersResponse.ProtoReflect.Descriptor instead.
 func (*ListMembersResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListMembersResponse) GetHeader() *ReplyHeader {
@@ -1308,7 +1463,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1320,7 +1475,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1333,7 +1488,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AddMemberRequest) GetNodeId() string {
@@ -1367,7 +1522,7 @@ type AddMemberResponse struct {
 
 func (x *AddMemberResponse) Reset() {
 	*x = AddMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1379,7 +1534,7 @@ func (x *AddMemberResponse) String() string {
 func (*AddMemberResponse) ProtoMessage() {}
 
 func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1392,7 +1547,7 @@ func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberResponse.ProtoReflect.Descriptor instead.
 func (*AddMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AddMemberResponse) GetHeader() *ReplyHeader {
@@ -1420,7 +1575,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1432,7 +1587,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1445,7 +1600,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RemoveMemberRequest) GetNodeId() string {
@@ -1471,7 +1626,7 @@ type RemoveMemberResponse struct {
 
 func (x *RemoveMemberResponse) Reset() {
 	*x = RemoveMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1483,7 +1638,7 @@ func (x *RemoveMemberResponse) String() string {
 func (*RemoveMemberResponse) ProtoMessage() {}
 
 func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1496,7 +1651,7 @@ func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberResponse.ProtoReflect.Descriptor instead.
 func (*RemoveMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RemoveMemberResponse) GetHeader() *ReplyHeader {
@@ -1515,7 +1670,7 @@ type PromoteMemberRequest struct {
 
 func (x *PromoteMemberRequest) Reset() {
 	*x = PromoteMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1527,7 +1682,7 @@ func (x *PromoteMemberRequest) String() string {
 func (*PromoteMemberRequest) ProtoMessage() {}
 
 func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1540,7 +1695,7 @@ func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*PromoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PromoteMemberRequest) GetNodeId() string {
@@ -1559,7 +1714,7 @@ type PromoteMemberResponse struct {
 
 func (x *PromoteMemberResponse) Reset() {
 	*x = PromoteMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1571,7 +1726,7 @@ func (x *PromoteMemberResponse) String() string {
 func (*PromoteMemberResponse) ProtoMessage() {}
 
 func (x *PromoteMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1584,7 +1739,7 @@ func (x *PromoteMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberResponse.ProtoReflect.Descriptor instead.
 func (*PromoteMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PromoteMemberResponse) GetHeader() *ReplyHeader {
@@ -1603,7 +1758,7 @@ type DemoteMemberRequest struct {
 
 func (x *DemoteMemberRequest) Reset() {
 	*x = DemoteMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1615,7 +1770,7 @@ func (x *DemoteMemberRequest) String() string {
 func (*DemoteMemberRequest) ProtoMessage() {}
 
 func (x *DemoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1628,7 +1783,7 @@ func (x *DemoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*DemoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DemoteMemberRequest) GetNodeId() string {
@@ -1647,7 +1802,7 @@ type DemoteMemberResponse struct {
 
 func (x *DemoteMemberResponse) Reset() {
 	*x = DemoteMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1659,7 +1814,7 @@ func (x *DemoteMemberResponse) String() string {
 func (*DemoteMemberResponse) ProtoMessage() {}
 
 func (x *DemoteMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1672,7 +1827,7 @@ func (x *DemoteMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteMemberResponse.ProtoReflect.Descriptor instead.
 func (*DemoteMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DemoteMemberResponse) GetHeader() *ReplyHeader {
@@ -1692,7 +1847,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[22]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1704,7 +1859,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[22]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1717,7 +1872,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *TransferLeadershipRequest) GetTo() string {
@@ -1737,7 +1892,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[23]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1749,7 +1904,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[23]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1762,7 +1917,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *TransferLeadershipResponse) GetHeader() *ReplyHeader {
@@ -1791,7 +1946,7 @@ type SaveSnapshotRequest struct {
 
 func (x *SaveSnapshotRequest) Reset() {
 	*x = SaveSnapshotRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[24]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1803,7 +1958,7 @@ func (x *SaveSnapshotRequest) String() string {
 func (*SaveSnapshotRequest) ProtoMessage() {}
 
 func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[24]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1816,7 +1971,7 @@ func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SaveSnapshotRequest) GetLevel() ReadLevel {
@@ -1847,7 +2002,7 @@ type SaveSnapshotResponse struct {
 
 func (x *SaveSnapshotResponse) Reset() {
 	*x = SaveSnapshotResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[25]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1859,7 +2014,7 @@ func (x *SaveSnapshotResponse) String() string {
 func (*SaveSnapshotResponse) ProtoMessage() {}
 
 func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[25]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1872,7 +2027,7 @@ func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SaveSnapshotResponse) GetChunk() []byte {
@@ -1906,7 +2061,7 @@ type RestoreSnapshotRequest struct {
 
 func (x *RestoreSnapshotRequest) Reset() {
 	*x = RestoreSnapshotRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[26]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1918,7 +2073,7 @@ func (x *RestoreSnapshotRequest) String() string {
 func (*RestoreSnapshotRequest) ProtoMessage() {}
 
 func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[26]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1931,7 +2086,7 @@ func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RestoreSnapshotRequest) GetChunk() []byte {
@@ -1955,7 +2110,7 @@ type RestoreSnapshotResponse struct {
 
 func (x *RestoreSnapshotResponse) Reset() {
 	*x = RestoreSnapshotResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[27]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1967,7 +2122,7 @@ func (x *RestoreSnapshotResponse) String() string {
 func (*RestoreSnapshotResponse) ProtoMessage() {}
 
 func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[27]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1980,7 +2135,7 @@ func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *RestoreSnapshotResponse) GetHeader() *ReplyHeader {
@@ -2017,7 +2172,7 @@ type GateStatus struct {
 
 func (x *GateStatus) Reset() {
 	*x = GateStatus{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[28]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2029,7 +2184,7 @@ func (x *GateStatus) String() string {
 func (*GateStatus) ProtoMessage() {}
 
 func (x *GateStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[28]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2042,7 +2197,7 @@ func (x *GateStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GateStatus.ProtoReflect.Descriptor instead.
 func (*GateStatus) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GateStatus) GetNodeId() string {
@@ -2088,7 +2243,7 @@ type AppGateStatus struct {
 
 func (x *AppGateStatus) Reset() {
 	*x = AppGateStatus{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[29]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2100,7 +2255,7 @@ func (x *AppGateStatus) String() string {
 func (*AppGateStatus) ProtoMessage() {}
 
 func (x *AppGateStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[29]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2113,7 +2268,7 @@ func (x *AppGateStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppGateStatus.ProtoReflect.Descriptor instead.
 func (*AppGateStatus) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *AppGateStatus) GetId() string {
@@ -2195,7 +2350,7 @@ type GateTraffic struct {
 
 func (x *GateTraffic) Reset() {
 	*x = GateTraffic{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[30]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2207,7 +2362,7 @@ func (x *GateTraffic) String() string {
 func (*GateTraffic) ProtoMessage() {}
 
 func (x *GateTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[30]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2220,7 +2375,7 @@ func (x *GateTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GateTraffic.ProtoReflect.Descriptor instead.
 func (*GateTraffic) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GateTraffic) GetRequests() *RequestCounts {
@@ -2290,7 +2445,7 @@ type OutcomeCount struct {
 
 func (x *OutcomeCount) Reset() {
 	*x = OutcomeCount{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2302,7 +2457,7 @@ func (x *OutcomeCount) String() string {
 func (*OutcomeCount) ProtoMessage() {}
 
 func (x *OutcomeCount) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2315,7 +2470,7 @@ func (x *OutcomeCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutcomeCount.ProtoReflect.Descriptor instead.
 func (*OutcomeCount) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *OutcomeCount) GetGroup() string {
@@ -2366,7 +2521,7 @@ type GroupTraffic struct {
 
 func (x *GroupTraffic) Reset() {
 	*x = GroupTraffic{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[32]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2378,7 +2533,7 @@ func (x *GroupTraffic) String() string {
 func (*GroupTraffic) ProtoMessage() {}
 
 func (x *GroupTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[32]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2391,7 +2546,7 @@ func (x *GroupTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupTraffic.ProtoReflect.Descriptor instead.
 func (*GroupTraffic) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{32}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *GroupTraffic) GetRequests() *RequestCounts {
@@ -2440,7 +2595,7 @@ type GroupLoad struct {
 
 func (x *GroupLoad) Reset() {
 	*x = GroupLoad{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[33]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2452,7 +2607,7 @@ func (x *GroupLoad) String() string {
 func (*GroupLoad) ProtoMessage() {}
 
 func (x *GroupLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[33]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2465,7 +2620,7 @@ func (x *GroupLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupLoad.ProtoReflect.Descriptor instead.
 func (*GroupLoad) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{33}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *GroupLoad) GetGroup() string {
@@ -2521,7 +2676,7 @@ type ServerLoad struct {
 
 func (x *ServerLoad) Reset() {
 	*x = ServerLoad{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[34]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2533,7 +2688,7 @@ func (x *ServerLoad) String() string {
 func (*ServerLoad) ProtoMessage() {}
 
 func (x *ServerLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[34]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2546,7 +2701,7 @@ func (x *ServerLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerLoad.ProtoReflect.Descriptor instead.
 func (*ServerLoad) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{34}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ServerLoad) GetRunning() uint32 {
@@ -2622,7 +2777,7 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"ask_others\x18\x02 \x01(\bR\taskOthers\x12\x1f\n" +
 	"\vonly_leader\x18\x03 \x01(\bR\n" +
-	"onlyLeader\"\xc6\f\n" +
+	"onlyLeader\"\x84\r\n" +
 	"\x0eStatusResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12\x1d\n" +
 	"\n" +
@@ -2659,13 +2814,29 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\tapp_gates\x18< \x03(\v2\x19.hastate.v1.AppGateStatusR\bappGates\x12/\n" +
 	"\x05fleet\x18F \x01(\v2\x19.hastate.v1.FleetRevisionR\x05fleet\x122\n" +
 	"\auptimes\x18P \x03(\v2\x18.hastate.v1.ServerUptimeR\auptimes\x12e\n" +
-	"\x15problem_since_unix_ms\x18Q \x03(\v22.hastate.v1.StatusResponse.ProblemSinceUnixMsEntryR\x12problemSinceUnixMs\x1aC\n" +
+	"\x15problem_since_unix_ms\x18Q \x03(\v22.hastate.v1.StatusResponse.ProblemSinceUnixMsEntryR\x12problemSinceUnixMs\x12<\n" +
+	"\x0fproblem_details\x18R \x03(\v2\x13.hastate.v1.ProblemR\x0eproblemDetails\x1aC\n" +
 	"\x15FailingPrimariesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aE\n" +
 	"\x17ProblemSinceUnixMsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\xe3\x01\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\xc2\x02\n" +
+	"\aProblem\x12\x12\n" +
+	"\x04code\x18\x01 \x01(\tR\x04code\x12\x12\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\x12\x17\n" +
+	"\anode_id\x18\x03 \x01(\tR\x06nodeId\x12\x14\n" +
+	"\x05group\x18\x04 \x01(\tR\x05group\x12\x10\n" +
+	"\x03key\x18\x05 \x01(\tR\x03key\x12\x12\n" +
+	"\x04item\x18\x06 \x01(\tR\x04item\x12\x1a\n" +
+	"\bevidence\x18\a \x01(\tR\bevidence\x12\x16\n" +
+	"\x06advice\x18\b \x01(\tR\x06advice\x12\"\n" +
+	"\rsince_unix_ms\x18\t \x01(\x03R\vsinceUnixMs\x12\x1f\n" +
+	"\vreported_by\x18\n" +
+	" \x01(\tR\n" +
+	"reportedBy\x12\x12\n" +
+	"\x04text\x18\v \x01(\tR\x04text\x12-\n" +
+	"\arelated\x18\f \x03(\v2\x13.hastate.v1.ProblemR\arelated\"\xe3\x01\n" +
 	"\rFleetRevision\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12'\n" +
 	"\x0fdiffering_hosts\x18\x02 \x03(\tR\x0edifferingHosts\x12M\n" +
@@ -2829,7 +3000,7 @@ func file_hastate_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
+var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
 var file_hastate_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                    // 0: hastate.v1.MemberRole
 	(*UpgradeClusterRequest)(nil),      // 1: hastate.v1.UpgradeClusterRequest
@@ -2838,121 +3009,124 @@ var file_hastate_v1_cluster_proto_goTypes = []any{
 	(*Member)(nil),                     // 4: hastate.v1.Member
 	(*StatusRequest)(nil),              // 5: hastate.v1.StatusRequest
 	(*StatusResponse)(nil),             // 6: hastate.v1.StatusResponse
-	(*FleetRevision)(nil),              // 7: hastate.v1.FleetRevision
-	(*ResumeSupport)(nil),              // 8: hastate.v1.ResumeSupport
-	(*ReplicaLag)(nil),                 // 9: hastate.v1.ReplicaLag
-	(*Quorum)(nil),                     // 10: hastate.v1.Quorum
-	(*Standbys)(nil),                   // 11: hastate.v1.Standbys
-	(*IneligibleStandby)(nil),          // 12: hastate.v1.IneligibleStandby
-	(*ListMembersRequest)(nil),         // 13: hastate.v1.ListMembersRequest
-	(*ListMembersResponse)(nil),        // 14: hastate.v1.ListMembersResponse
-	(*AddMemberRequest)(nil),           // 15: hastate.v1.AddMemberRequest
-	(*AddMemberResponse)(nil),          // 16: hastate.v1.AddMemberResponse
-	(*RemoveMemberRequest)(nil),        // 17: hastate.v1.RemoveMemberRequest
-	(*RemoveMemberResponse)(nil),       // 18: hastate.v1.RemoveMemberResponse
-	(*PromoteMemberRequest)(nil),       // 19: hastate.v1.PromoteMemberRequest
-	(*PromoteMemberResponse)(nil),      // 20: hastate.v1.PromoteMemberResponse
-	(*DemoteMemberRequest)(nil),        // 21: hastate.v1.DemoteMemberRequest
-	(*DemoteMemberResponse)(nil),       // 22: hastate.v1.DemoteMemberResponse
-	(*TransferLeadershipRequest)(nil),  // 23: hastate.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 24: hastate.v1.TransferLeadershipResponse
-	(*SaveSnapshotRequest)(nil),        // 25: hastate.v1.SaveSnapshotRequest
-	(*SaveSnapshotResponse)(nil),       // 26: hastate.v1.SaveSnapshotResponse
-	(*RestoreSnapshotRequest)(nil),     // 27: hastate.v1.RestoreSnapshotRequest
-	(*RestoreSnapshotResponse)(nil),    // 28: hastate.v1.RestoreSnapshotResponse
-	(*GateStatus)(nil),                 // 29: hastate.v1.GateStatus
-	(*AppGateStatus)(nil),              // 30: hastate.v1.AppGateStatus
-	(*GateTraffic)(nil),                // 31: hastate.v1.GateTraffic
-	(*OutcomeCount)(nil),               // 32: hastate.v1.OutcomeCount
-	(*GroupTraffic)(nil),               // 33: hastate.v1.GroupTraffic
-	(*GroupLoad)(nil),                  // 34: hastate.v1.GroupLoad
-	(*ServerLoad)(nil),                 // 35: hastate.v1.ServerLoad
-	nil,                                // 36: hastate.v1.FeatureLevels.MembersEntry
-	nil,                                // 37: hastate.v1.StatusResponse.FailingPrimariesEntry
-	nil,                                // 38: hastate.v1.StatusResponse.ProblemSinceUnixMsEntry
-	nil,                                // 39: hastate.v1.FleetRevision.HostDigestsEntry
-	nil,                                // 40: hastate.v1.Standbys.ModesEntry
-	nil,                                // 41: hastate.v1.GateTraffic.ByGroupEntry
-	(*ReplyHeader)(nil),                // 42: hastate.v1.ReplyHeader
-	(*Group)(nil),                      // 43: hastate.v1.Group
-	(*Instance)(nil),                   // 44: hastate.v1.Instance
-	(*Primary)(nil),                    // 45: hastate.v1.Primary
-	(*Drain)(nil),                      // 46: hastate.v1.Drain
-	(*ServerUptime)(nil),               // 47: hastate.v1.ServerUptime
-	(*Spare)(nil),                      // 48: hastate.v1.Spare
-	(ReadLevel)(0),                     // 49: hastate.v1.ReadLevel
-	(*RequestCounts)(nil),              // 50: hastate.v1.RequestCounts
+	(*Problem)(nil),                    // 7: hastate.v1.Problem
+	(*FleetRevision)(nil),              // 8: hastate.v1.FleetRevision
+	(*ResumeSupport)(nil),              // 9: hastate.v1.ResumeSupport
+	(*ReplicaLag)(nil),                 // 10: hastate.v1.ReplicaLag
+	(*Quorum)(nil),                     // 11: hastate.v1.Quorum
+	(*Standbys)(nil),                   // 12: hastate.v1.Standbys
+	(*IneligibleStandby)(nil),          // 13: hastate.v1.IneligibleStandby
+	(*ListMembersRequest)(nil),         // 14: hastate.v1.ListMembersRequest
+	(*ListMembersResponse)(nil),        // 15: hastate.v1.ListMembersResponse
+	(*AddMemberRequest)(nil),           // 16: hastate.v1.AddMemberRequest
+	(*AddMemberResponse)(nil),          // 17: hastate.v1.AddMemberResponse
+	(*RemoveMemberRequest)(nil),        // 18: hastate.v1.RemoveMemberRequest
+	(*RemoveMemberResponse)(nil),       // 19: hastate.v1.RemoveMemberResponse
+	(*PromoteMemberRequest)(nil),       // 20: hastate.v1.PromoteMemberRequest
+	(*PromoteMemberResponse)(nil),      // 21: hastate.v1.PromoteMemberResponse
+	(*DemoteMemberRequest)(nil),        // 22: hastate.v1.DemoteMemberRequest
+	(*DemoteMemberResponse)(nil),       // 23: hastate.v1.DemoteMemberResponse
+	(*TransferLeadershipRequest)(nil),  // 24: hastate.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 25: hastate.v1.TransferLeadershipResponse
+	(*SaveSnapshotRequest)(nil),        // 26: hastate.v1.SaveSnapshotRequest
+	(*SaveSnapshotResponse)(nil),       // 27: hastate.v1.SaveSnapshotResponse
+	(*RestoreSnapshotRequest)(nil),     // 28: hastate.v1.RestoreSnapshotRequest
+	(*RestoreSnapshotResponse)(nil),    // 29: hastate.v1.RestoreSnapshotResponse
+	(*GateStatus)(nil),                 // 30: hastate.v1.GateStatus
+	(*AppGateStatus)(nil),              // 31: hastate.v1.AppGateStatus
+	(*GateTraffic)(nil),                // 32: hastate.v1.GateTraffic
+	(*OutcomeCount)(nil),               // 33: hastate.v1.OutcomeCount
+	(*GroupTraffic)(nil),               // 34: hastate.v1.GroupTraffic
+	(*GroupLoad)(nil),                  // 35: hastate.v1.GroupLoad
+	(*ServerLoad)(nil),                 // 36: hastate.v1.ServerLoad
+	nil,                                // 37: hastate.v1.FeatureLevels.MembersEntry
+	nil,                                // 38: hastate.v1.StatusResponse.FailingPrimariesEntry
+	nil,                                // 39: hastate.v1.StatusResponse.ProblemSinceUnixMsEntry
+	nil,                                // 40: hastate.v1.FleetRevision.HostDigestsEntry
+	nil,                                // 41: hastate.v1.Standbys.ModesEntry
+	nil,                                // 42: hastate.v1.GateTraffic.ByGroupEntry
+	(*ReplyHeader)(nil),                // 43: hastate.v1.ReplyHeader
+	(*Group)(nil),                      // 44: hastate.v1.Group
+	(*Instance)(nil),                   // 45: hastate.v1.Instance
+	(*Primary)(nil),                    // 46: hastate.v1.Primary
+	(*Drain)(nil),                      // 47: hastate.v1.Drain
+	(*ServerUptime)(nil),               // 48: hastate.v1.ServerUptime
+	(*Spare)(nil),                      // 49: hastate.v1.Spare
+	(ReadLevel)(0),                     // 50: hastate.v1.ReadLevel
+	(*RequestCounts)(nil),              // 51: hastate.v1.RequestCounts
 }
 var file_hastate_v1_cluster_proto_depIdxs = []int32{
-	42, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
-	36, // 1: hastate.v1.FeatureLevels.members:type_name -> hastate.v1.FeatureLevels.MembersEntry
+	43, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
+	37, // 1: hastate.v1.FeatureLevels.members:type_name -> hastate.v1.FeatureLevels.MembersEntry
 	0,  // 2: hastate.v1.Member.role:type_name -> hastate.v1.MemberRole
-	42, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
+	43, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
 	4,  // 4: hastate.v1.StatusResponse.members:type_name -> hastate.v1.Member
-	43, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
-	44, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
-	45, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
-	46, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
-	10, // 9: hastate.v1.StatusResponse.quorum:type_name -> hastate.v1.Quorum
-	11, // 10: hastate.v1.StatusResponse.standbys:type_name -> hastate.v1.Standbys
+	44, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
+	45, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
+	46, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
+	47, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
+	11, // 9: hastate.v1.StatusResponse.quorum:type_name -> hastate.v1.Quorum
+	12, // 10: hastate.v1.StatusResponse.standbys:type_name -> hastate.v1.Standbys
 	3,  // 11: hastate.v1.StatusResponse.feature_levels:type_name -> hastate.v1.FeatureLevels
-	9,  // 12: hastate.v1.StatusResponse.replicas:type_name -> hastate.v1.ReplicaLag
-	29, // 13: hastate.v1.StatusResponse.gates:type_name -> hastate.v1.GateStatus
-	37, // 14: hastate.v1.StatusResponse.failing_primaries:type_name -> hastate.v1.StatusResponse.FailingPrimariesEntry
-	8,  // 15: hastate.v1.StatusResponse.resume_support:type_name -> hastate.v1.ResumeSupport
-	30, // 16: hastate.v1.StatusResponse.app_gates:type_name -> hastate.v1.AppGateStatus
-	7,  // 17: hastate.v1.StatusResponse.fleet:type_name -> hastate.v1.FleetRevision
-	47, // 18: hastate.v1.StatusResponse.uptimes:type_name -> hastate.v1.ServerUptime
-	38, // 19: hastate.v1.StatusResponse.problem_since_unix_ms:type_name -> hastate.v1.StatusResponse.ProblemSinceUnixMsEntry
-	39, // 20: hastate.v1.FleetRevision.host_digests:type_name -> hastate.v1.FleetRevision.HostDigestsEntry
-	12, // 21: hastate.v1.Standbys.ineligible:type_name -> hastate.v1.IneligibleStandby
-	40, // 22: hastate.v1.Standbys.modes:type_name -> hastate.v1.Standbys.ModesEntry
-	48, // 23: hastate.v1.Standbys.spares:type_name -> hastate.v1.Spare
-	49, // 24: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
-	42, // 25: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
-	4,  // 26: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
-	42, // 27: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	4,  // 28: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
-	42, // 29: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	42, // 30: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	42, // 31: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	42, // 32: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
-	49, // 33: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
-	42, // 34: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
-	31, // 35: hastate.v1.GateStatus.traffic:type_name -> hastate.v1.GateTraffic
-	31, // 36: hastate.v1.AppGateStatus.traffic:type_name -> hastate.v1.GateTraffic
-	50, // 37: hastate.v1.GateTraffic.requests:type_name -> hastate.v1.RequestCounts
-	34, // 38: hastate.v1.GateTraffic.groups:type_name -> hastate.v1.GroupLoad
-	41, // 39: hastate.v1.GateTraffic.by_group:type_name -> hastate.v1.GateTraffic.ByGroupEntry
-	32, // 40: hastate.v1.GateTraffic.outcomes:type_name -> hastate.v1.OutcomeCount
-	50, // 41: hastate.v1.GroupTraffic.requests:type_name -> hastate.v1.RequestCounts
-	35, // 42: hastate.v1.GroupLoad.server:type_name -> hastate.v1.ServerLoad
-	33, // 43: hastate.v1.GateTraffic.ByGroupEntry.value:type_name -> hastate.v1.GroupTraffic
-	5,  // 44: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
-	13, // 45: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
-	15, // 46: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
-	17, // 47: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
-	19, // 48: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
-	21, // 49: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
-	23, // 50: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
-	25, // 51: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
-	27, // 52: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
-	1,  // 53: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
-	6,  // 54: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
-	14, // 55: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
-	16, // 56: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
-	18, // 57: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
-	20, // 58: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
-	22, // 59: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
-	24, // 60: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
-	26, // 61: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
-	28, // 62: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
-	2,  // 63: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
-	54, // [54:64] is the sub-list for method output_type
-	44, // [44:54] is the sub-list for method input_type
-	44, // [44:44] is the sub-list for extension type_name
-	44, // [44:44] is the sub-list for extension extendee
-	0,  // [0:44] is the sub-list for field type_name
+	10, // 12: hastate.v1.StatusResponse.replicas:type_name -> hastate.v1.ReplicaLag
+	30, // 13: hastate.v1.StatusResponse.gates:type_name -> hastate.v1.GateStatus
+	38, // 14: hastate.v1.StatusResponse.failing_primaries:type_name -> hastate.v1.StatusResponse.FailingPrimariesEntry
+	9,  // 15: hastate.v1.StatusResponse.resume_support:type_name -> hastate.v1.ResumeSupport
+	31, // 16: hastate.v1.StatusResponse.app_gates:type_name -> hastate.v1.AppGateStatus
+	8,  // 17: hastate.v1.StatusResponse.fleet:type_name -> hastate.v1.FleetRevision
+	48, // 18: hastate.v1.StatusResponse.uptimes:type_name -> hastate.v1.ServerUptime
+	39, // 19: hastate.v1.StatusResponse.problem_since_unix_ms:type_name -> hastate.v1.StatusResponse.ProblemSinceUnixMsEntry
+	7,  // 20: hastate.v1.StatusResponse.problem_details:type_name -> hastate.v1.Problem
+	7,  // 21: hastate.v1.Problem.related:type_name -> hastate.v1.Problem
+	40, // 22: hastate.v1.FleetRevision.host_digests:type_name -> hastate.v1.FleetRevision.HostDigestsEntry
+	13, // 23: hastate.v1.Standbys.ineligible:type_name -> hastate.v1.IneligibleStandby
+	41, // 24: hastate.v1.Standbys.modes:type_name -> hastate.v1.Standbys.ModesEntry
+	49, // 25: hastate.v1.Standbys.spares:type_name -> hastate.v1.Spare
+	50, // 26: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
+	43, // 27: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
+	4,  // 28: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
+	43, // 29: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	4,  // 30: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
+	43, // 31: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	43, // 32: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	43, // 33: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	43, // 34: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
+	50, // 35: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
+	43, // 36: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
+	32, // 37: hastate.v1.GateStatus.traffic:type_name -> hastate.v1.GateTraffic
+	32, // 38: hastate.v1.AppGateStatus.traffic:type_name -> hastate.v1.GateTraffic
+	51, // 39: hastate.v1.GateTraffic.requests:type_name -> hastate.v1.RequestCounts
+	35, // 40: hastate.v1.GateTraffic.groups:type_name -> hastate.v1.GroupLoad
+	42, // 41: hastate.v1.GateTraffic.by_group:type_name -> hastate.v1.GateTraffic.ByGroupEntry
+	33, // 42: hastate.v1.GateTraffic.outcomes:type_name -> hastate.v1.OutcomeCount
+	51, // 43: hastate.v1.GroupTraffic.requests:type_name -> hastate.v1.RequestCounts
+	36, // 44: hastate.v1.GroupLoad.server:type_name -> hastate.v1.ServerLoad
+	34, // 45: hastate.v1.GateTraffic.ByGroupEntry.value:type_name -> hastate.v1.GroupTraffic
+	5,  // 46: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
+	14, // 47: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
+	16, // 48: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
+	18, // 49: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
+	20, // 50: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
+	22, // 51: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
+	24, // 52: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
+	26, // 53: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
+	28, // 54: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
+	1,  // 55: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
+	6,  // 56: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
+	15, // 57: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
+	17, // 58: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
+	19, // 59: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
+	21, // 60: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
+	23, // 61: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
+	25, // 62: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
+	27, // 63: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
+	29, // 64: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
+	2,  // 65: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
+	56, // [56:66] is the sub-list for method output_type
+	46, // [46:56] is the sub-list for method input_type
+	46, // [46:46] is the sub-list for extension type_name
+	46, // [46:46] is the sub-list for extension extendee
+	0,  // [0:46] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_cluster_proto_init() }
@@ -2969,7 +3143,7 @@ func file_hastate_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_cluster_proto_rawDesc), len(file_hastate_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   41,
+			NumMessages:   42,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -622,7 +622,12 @@ type Instance struct {
 	// Name and version of the server program.
 	Engine string `protobuf:"bytes,8,opt,name=engine,proto3" json:"engine,omitempty"`
 	// Revision of the last change.
-	Revision      uint64 `protobuf:"varint,9,opt,name=revision,proto3" json:"revision,omitempty"`
+	Revision uint64 `protobuf:"varint,9,opt,name=revision,proto3" json:"revision,omitempty"`
+	// Why, for programs: a stable word such as "stalled" or "restarting", or empty if the state says it all. Unset below
+	// feature level 4.
+	Code *string `protobuf:"bytes,10,opt,name=code,proto3,oneof" json:"code,omitempty"`
+	// Spare.state, if the instance is a spare and code is set.
+	SpareState    string `protobuf:"bytes,11,opt,name=spare_state,json=spareState,proto3" json:"spare_state,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -718,6 +723,20 @@ func (x *Instance) GetRevision() uint64 {
 		return x.Revision
 	}
 	return 0
+}
+
+func (x *Instance) GetCode() string {
+	if x != nil && x.Code != nil {
+		return *x.Code
+	}
+	return ""
+}
+
+func (x *Instance) GetSpareState() string {
+	if x != nil {
+		return x.SpareState
+	}
+	return ""
 }
 
 // Spare is a model server on spare GPUs. It runs only while its group needs it.
@@ -3112,7 +3131,7 @@ const file_hastate_v1_group_proto_rawDesc = "" +
 	"\brevision\x18\x11 \x01(\x04R\brevision\x12 \n" +
 	"\vtransitions\x18\x12 \x01(\x04R\vtransitions\x12(\n" +
 	"\x10released_unix_ms\x18\x13 \x01(\x03R\x0ereleasedUnixMs\x12*\n" +
-	"\x11release_detect_ms\x18\x14 \x01(\x04R\x0freleaseDetectMs\"\xaa\x02\n" +
+	"\x11release_detect_ms\x18\x14 \x01(\x04R\x0freleaseDetectMs\"\xed\x02\n" +
 	"\bInstance\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x18\n" +
@@ -3122,7 +3141,12 @@ const file_hastate_v1_group_proto_rawDesc = "" +
 	"\x05model\x18\x06 \x01(\v2\x14.hastate.v1.ModelRefR\x05model\x12,\n" +
 	"\x04tags\x18\a \x01(\v2\x18.hastate.v1.InstanceTagsR\x04tags\x12\x16\n" +
 	"\x06engine\x18\b \x01(\tR\x06engine\x12\x1a\n" +
-	"\brevision\x18\t \x01(\x04R\brevision\"\xb2\x03\n" +
+	"\brevision\x18\t \x01(\x04R\brevision\x12\x17\n" +
+	"\x04code\x18\n" +
+	" \x01(\tH\x00R\x04code\x88\x01\x01\x12\x1f\n" +
+	"\vspare_state\x18\v \x01(\tR\n" +
+	"spareStateB\a\n" +
+	"\x05_code\"\xb2\x03\n" +
 	"\x05Spare\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x12\n" +
@@ -3518,6 +3542,7 @@ func file_hastate_v1_group_proto_init() {
 	file_hastate_v1_availability_proto_init()
 	file_hastate_v1_common_proto_init()
 	file_hastate_v1_instance_proto_init()
+	file_hastate_v1_group_proto_msgTypes[2].OneofWrappers = []any{}
 	file_hastate_v1_group_proto_msgTypes[5].OneofWrappers = []any{}
 	file_hastate_v1_group_proto_msgTypes[27].OneofWrappers = []any{}
 	type x struct{}

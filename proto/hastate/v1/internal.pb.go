@@ -2231,7 +2231,9 @@ type CanvassResponse struct {
 	// The requests that gates have sent to it, and that have not ended.
 	RequestsRunning uint32 `protobuf:"varint,44,opt,name=requests_running,json=requestsRunning,proto3" json:"requests_running,omitempty"`
 	// The model server's process runs and is not up yet. Unlike restarting, it is also set after a failed start.
-	Starting      bool `protobuf:"varint,45,opt,name=starting,proto3" json:"starting,omitempty"`
+	Starting bool `protobuf:"varint,45,opt,name=starting,proto3" json:"starting,omitempty"`
+	// As in Instance. Unset from releases up to 0.6.0.
+	Code          *string `protobuf:"bytes,46,opt,name=code,proto3,oneof" json:"code,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2446,6 +2448,13 @@ func (x *CanvassResponse) GetStarting() bool {
 		return x.Starting
 	}
 	return false
+}
+
+func (x *CanvassResponse) GetCode() string {
+	if x != nil && x.Code != nil {
+		return *x.Code
+	}
+	return ""
 }
 
 type NominateRequest struct {
@@ -3015,10 +3024,13 @@ type DrainsResponse struct {
 	// Of the node's own model servers.
 	Uptimes      []*ServerUptime `protobuf:"bytes,80,rep,name=uptimes,proto3" json:"uptimes,omitempty"`
 	ServerEvents []*ServerEvent  `protobuf:"bytes,81,rep,name=server_events,json=serverEvents,proto3" json:"server_events,omitempty"`
-	// When a voter first saw the cluster's problems, in Unix milliseconds, by the part of their text that does not vary.
+	// When a voter first saw the cluster's problems, in Unix milliseconds, by code and subject. Releases up to 0.6.0 use
+	// the part of their text that does not vary.
 	ProblemStarts map[string]int64 `protobuf:"bytes,82,rep,name=problem_starts,json=problemStarts,proto3" json:"problem_starts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The values behind problems. Releases up to 0.6.0 send none.
+	ReportedProblems []*ReportedProblem `protobuf:"bytes,83,rep,name=reported_problems,json=reportedProblems,proto3" json:"reported_problems,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *DrainsResponse) Reset() {
@@ -3156,6 +3168,68 @@ func (x *DrainsResponse) GetProblemStarts() map[string]int64 {
 	return nil
 }
 
+func (x *DrainsResponse) GetReportedProblems() []*ReportedProblem {
+	if x != nil {
+		return x.ReportedProblems
+	}
+	return nil
+}
+
+// ReportedProblem is a problem whose text is not rendered yet.
+type ReportedProblem struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Its advice is for a cluster without a fleet file.
+	Problem *Problem `protobuf:"bytes,1,opt,name=problem,proto3" json:"problem,omitempty"`
+	// The advice for a fleet, if that needs more than the keys of fleet.yaml in place of flags.
+	FleetAdvice   string `protobuf:"bytes,2,opt,name=fleet_advice,json=fleetAdvice,proto3" json:"fleet_advice,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportedProblem) Reset() {
+	*x = ReportedProblem{}
+	mi := &file_hastate_v1_internal_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportedProblem) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportedProblem) ProtoMessage() {}
+
+func (x *ReportedProblem) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_internal_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportedProblem.ProtoReflect.Descriptor instead.
+func (*ReportedProblem) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *ReportedProblem) GetProblem() *Problem {
+	if x != nil {
+		return x.Problem
+	}
+	return nil
+}
+
+func (x *ReportedProblem) GetFleetAdvice() string {
+	if x != nil {
+		return x.FleetAdvice
+	}
+	return ""
+}
+
 type ReportHealthRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The sender.
@@ -3172,7 +3246,7 @@ type ReportHealthRequest struct {
 
 func (x *ReportHealthRequest) Reset() {
 	*x = ReportHealthRequest{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[39]
+	mi := &file_hastate_v1_internal_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3184,7 +3258,7 @@ func (x *ReportHealthRequest) String() string {
 func (*ReportHealthRequest) ProtoMessage() {}
 
 func (x *ReportHealthRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[39]
+	mi := &file_hastate_v1_internal_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3197,7 +3271,7 @@ func (x *ReportHealthRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportHealthRequest.ProtoReflect.Descriptor instead.
 func (*ReportHealthRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{39}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ReportHealthRequest) GetNodeId() string {
@@ -3274,7 +3348,7 @@ type ReportHealthResponse struct {
 
 func (x *ReportHealthResponse) Reset() {
 	*x = ReportHealthResponse{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[40]
+	mi := &file_hastate_v1_internal_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3286,7 +3360,7 @@ func (x *ReportHealthResponse) String() string {
 func (*ReportHealthResponse) ProtoMessage() {}
 
 func (x *ReportHealthResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[40]
+	mi := &file_hastate_v1_internal_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3299,7 +3373,7 @@ func (x *ReportHealthResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportHealthResponse.ProtoReflect.Descriptor instead.
 func (*ReportHealthResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{40}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{41}
 }
 
 type ForwardRequest_Item struct {
@@ -3312,7 +3386,7 @@ type ForwardRequest_Item struct {
 
 func (x *ForwardRequest_Item) Reset() {
 	*x = ForwardRequest_Item{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[42]
+	mi := &file_hastate_v1_internal_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3324,7 +3398,7 @@ func (x *ForwardRequest_Item) String() string {
 func (*ForwardRequest_Item) ProtoMessage() {}
 
 func (x *ForwardRequest_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[42]
+	mi := &file_hastate_v1_internal_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3371,7 +3445,7 @@ type ForwardResponse_Item struct {
 
 func (x *ForwardResponse_Item) Reset() {
 	*x = ForwardResponse_Item{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[43]
+	mi := &file_hastate_v1_internal_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3383,7 +3457,7 @@ func (x *ForwardResponse_Item) String() string {
 func (*ForwardResponse_Item) ProtoMessage() {}
 
 func (x *ForwardResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[43]
+	mi := &file_hastate_v1_internal_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3629,7 +3703,7 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\bprobe_ms\x18\x03 \x01(\rR\aprobeMs\x12\x1b\n" +
 	"\tcanary_ms\x18\x04 \x01(\rR\bcanaryMs\x12-\n" +
 	"\x10reserve_spare_ms\x18\x05 \x01(\rH\x00R\x0ereserveSpareMs\x88\x01\x01B\x13\n" +
-	"\x11_reserve_spare_ms\"\xd6\x06\n" +
+	"\x11_reserve_spare_ms\"\xf8\x06\n" +
 	"\x0fCanvassResponse\x12\x18\n" +
 	"\apresent\x18\x01 \x01(\bR\apresent\x12/\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x19.hastate.v1.InstanceStateR\x05state\x12\x16\n" +
@@ -3661,7 +3735,9 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\adown_ms\x18* \x01(\x04R\x06downMs\x12\"\n" +
 	"\rlast_start_ms\x18+ \x01(\x04R\vlastStartMs\x12)\n" +
 	"\x10requests_running\x18, \x01(\rR\x0frequestsRunning\x12\x1a\n" +
-	"\bstarting\x18- \x01(\bR\bstarting\"\xe1\x01\n" +
+	"\bstarting\x18- \x01(\bR\bstarting\x12\x17\n" +
+	"\x04code\x18. \x01(\tH\x00R\x04code\x88\x01\x01B\a\n" +
+	"\x05_code\"\xe1\x01\n" +
 	"\x0fNominateRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1e\n" +
 	"\n" +
@@ -3698,7 +3774,7 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"Z\n" +
 	"\rDrainsRequest\x12!\n" +
 	"\fcheck_routes\x18\x01 \x01(\bR\vcheckRoutes\x12&\n" +
-	"\x0fevents_of_group\x18P \x01(\tR\reventsOfGroup\"\xbd\b\n" +
+	"\x0fevents_of_group\x18P \x01(\tR\reventsOfGroup\"\x87\t\n" +
 	"\x0eDrainsResponse\x12)\n" +
 	"\x06drains\x18\x01 \x03(\v2\x11.hastate.v1.DrainR\x06drains\x124\n" +
 	"\tcancelled\x18\x02 \x03(\v2\x16.hastate.v1.TransitionR\tcancelled\x12\x1a\n" +
@@ -3717,7 +3793,8 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x0efleet_revision\x18F \x01(\fR\rfleetRevision\x122\n" +
 	"\auptimes\x18P \x03(\v2\x18.hastate.v1.ServerUptimeR\auptimes\x12<\n" +
 	"\rserver_events\x18Q \x03(\v2\x17.hastate.v1.ServerEventR\fserverEvents\x12T\n" +
-	"\x0eproblem_starts\x18R \x03(\v2-.hastate.v1.DrainsResponse.ProblemStartsEntryR\rproblemStarts\x1aZ\n" +
+	"\x0eproblem_starts\x18R \x03(\v2-.hastate.v1.DrainsResponse.ProblemStartsEntryR\rproblemStarts\x12H\n" +
+	"\x11reported_problems\x18S \x03(\v2\x1b.hastate.v1.ReportedProblemR\x10reportedProblems\x1aZ\n" +
 	"\x0fCandidatesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x121\n" +
 	"\x05value\x18\x02 \x01(\v2\x1b.hastate.v1.CanvassResponseR\x05value:\x028\x01\x1aD\n" +
@@ -3726,7 +3803,10 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\x1a@\n" +
 	"\x12ProblemStartsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\xaf\x01\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"c\n" +
+	"\x0fReportedProblem\x12-\n" +
+	"\aproblem\x18\x01 \x01(\v2\x13.hastate.v1.ProblemR\aproblem\x12!\n" +
+	"\ffleet_advice\x18\x02 \x01(\tR\vfleetAdvice\"\xaf\x01\n" +
 	"\x13ReportHealthRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12'\n" +
 	"\x0egate_reachable\x18\x02 \x01(\bH\x00R\rgateReachable\x12'\n" +
@@ -3778,7 +3858,7 @@ func file_hastate_v1_internal_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_internal_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_hastate_v1_internal_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
+var file_hastate_v1_internal_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
 var file_hastate_v1_internal_proto_goTypes = []any{
 	(RaftLogType)(0),                // 0: hastate.v1.RaftLogType
 	(*RaftHeader)(nil),              // 1: hastate.v1.RaftHeader
@@ -3820,29 +3900,31 @@ var file_hastate_v1_internal_proto_goTypes = []any{
 	(*CancelDrainResponse)(nil),     // 37: hastate.v1.CancelDrainResponse
 	(*DrainsRequest)(nil),           // 38: hastate.v1.DrainsRequest
 	(*DrainsResponse)(nil),          // 39: hastate.v1.DrainsResponse
-	(*ReportHealthRequest)(nil),     // 40: hastate.v1.ReportHealthRequest
-	(*ReportHealthResponse)(nil),    // 41: hastate.v1.ReportHealthResponse
-	nil,                             // 42: hastate.v1.HelloResponse.KnownEntry
-	(*ForwardRequest_Item)(nil),     // 43: hastate.v1.ForwardRequest.Item
-	(*ForwardResponse_Item)(nil),    // 44: hastate.v1.ForwardResponse.Item
-	nil,                             // 45: hastate.v1.DrainsResponse.CandidatesEntry
-	nil,                             // 46: hastate.v1.DrainsResponse.BackupsConfiguredEntry
-	nil,                             // 47: hastate.v1.DrainsResponse.ProblemStartsEntry
-	(InstanceState)(0),              // 48: hastate.v1.InstanceState
-	(*InstanceTags)(nil),            // 49: hastate.v1.InstanceTags
-	(*Spare)(nil),                   // 50: hastate.v1.Spare
-	(*Group)(nil),                   // 51: hastate.v1.Group
-	(*Drain)(nil),                   // 52: hastate.v1.Drain
-	(*Transition)(nil),              // 53: hastate.v1.Transition
-	(*GateTraffic)(nil),             // 54: hastate.v1.GateTraffic
-	(*Member)(nil),                  // 55: hastate.v1.Member
-	(*ResumeSupport)(nil),           // 56: hastate.v1.ResumeSupport
-	(*SpareMove)(nil),               // 57: hastate.v1.SpareMove
-	(*AppGateStatus)(nil),           // 58: hastate.v1.AppGateStatus
-	(*ServerUptime)(nil),            // 59: hastate.v1.ServerUptime
-	(*ServerEvent)(nil),             // 60: hastate.v1.ServerEvent
-	(*Command)(nil),                 // 61: hastate.v1.Command
-	(*Result)(nil),                  // 62: hastate.v1.Result
+	(*ReportedProblem)(nil),         // 40: hastate.v1.ReportedProblem
+	(*ReportHealthRequest)(nil),     // 41: hastate.v1.ReportHealthRequest
+	(*ReportHealthResponse)(nil),    // 42: hastate.v1.ReportHealthResponse
+	nil,                             // 43: hastate.v1.HelloResponse.KnownEntry
+	(*ForwardRequest_Item)(nil),     // 44: hastate.v1.ForwardRequest.Item
+	(*ForwardResponse_Item)(nil),    // 45: hastate.v1.ForwardResponse.Item
+	nil,                             // 46: hastate.v1.DrainsResponse.CandidatesEntry
+	nil,                             // 47: hastate.v1.DrainsResponse.BackupsConfiguredEntry
+	nil,                             // 48: hastate.v1.DrainsResponse.ProblemStartsEntry
+	(InstanceState)(0),              // 49: hastate.v1.InstanceState
+	(*InstanceTags)(nil),            // 50: hastate.v1.InstanceTags
+	(*Spare)(nil),                   // 51: hastate.v1.Spare
+	(*Group)(nil),                   // 52: hastate.v1.Group
+	(*Drain)(nil),                   // 53: hastate.v1.Drain
+	(*Transition)(nil),              // 54: hastate.v1.Transition
+	(*GateTraffic)(nil),             // 55: hastate.v1.GateTraffic
+	(*Member)(nil),                  // 56: hastate.v1.Member
+	(*ResumeSupport)(nil),           // 57: hastate.v1.ResumeSupport
+	(*SpareMove)(nil),               // 58: hastate.v1.SpareMove
+	(*AppGateStatus)(nil),           // 59: hastate.v1.AppGateStatus
+	(*ServerUptime)(nil),            // 60: hastate.v1.ServerUptime
+	(*ServerEvent)(nil),             // 61: hastate.v1.ServerEvent
+	(*Problem)(nil),                 // 62: hastate.v1.Problem
+	(*Command)(nil),                 // 63: hastate.v1.Command
+	(*Result)(nil),                  // 64: hastate.v1.Result
 }
 var file_hastate_v1_internal_proto_depIdxs = []int32{
 	0,  // 0: hastate.v1.RaftLog.type:type_name -> hastate.v1.RaftLogType
@@ -3864,70 +3946,72 @@ var file_hastate_v1_internal_proto_depIdxs = []int32{
 	1,  // 16: hastate.v1.InstallSnapshotResponse.header:type_name -> hastate.v1.RaftHeader
 	20, // 17: hastate.v1.HelloRequest.gate:type_name -> hastate.v1.Gate
 	18, // 18: hastate.v1.Directory.entries:type_name -> hastate.v1.HelloRequest
-	42, // 19: hastate.v1.HelloResponse.known:type_name -> hastate.v1.HelloResponse.KnownEntry
+	43, // 19: hastate.v1.HelloResponse.known:type_name -> hastate.v1.HelloResponse.KnownEntry
 	19, // 20: hastate.v1.HelloResponse.directory:type_name -> hastate.v1.Directory
-	43, // 21: hastate.v1.ForwardRequest.items:type_name -> hastate.v1.ForwardRequest.Item
-	44, // 22: hastate.v1.ForwardResponse.items:type_name -> hastate.v1.ForwardResponse.Item
-	48, // 23: hastate.v1.CanvassResponse.state:type_name -> hastate.v1.InstanceState
-	49, // 24: hastate.v1.CanvassResponse.tags:type_name -> hastate.v1.InstanceTags
-	50, // 25: hastate.v1.CanvassResponse.spare:type_name -> hastate.v1.Spare
-	51, // 26: hastate.v1.GrantedRequest.group:type_name -> hastate.v1.Group
-	52, // 27: hastate.v1.DrainsResponse.drains:type_name -> hastate.v1.Drain
-	53, // 28: hastate.v1.DrainsResponse.cancelled:type_name -> hastate.v1.Transition
-	45, // 29: hastate.v1.DrainsResponse.candidates:type_name -> hastate.v1.DrainsResponse.CandidatesEntry
-	46, // 30: hastate.v1.DrainsResponse.backups_configured:type_name -> hastate.v1.DrainsResponse.BackupsConfiguredEntry
-	54, // 31: hastate.v1.DrainsResponse.traffic:type_name -> hastate.v1.GateTraffic
-	55, // 32: hastate.v1.DrainsResponse.members:type_name -> hastate.v1.Member
-	56, // 33: hastate.v1.DrainsResponse.resume_support:type_name -> hastate.v1.ResumeSupport
-	57, // 34: hastate.v1.DrainsResponse.spare_moves:type_name -> hastate.v1.SpareMove
-	58, // 35: hastate.v1.DrainsResponse.app_gates:type_name -> hastate.v1.AppGateStatus
-	59, // 36: hastate.v1.DrainsResponse.uptimes:type_name -> hastate.v1.ServerUptime
-	60, // 37: hastate.v1.DrainsResponse.server_events:type_name -> hastate.v1.ServerEvent
-	47, // 38: hastate.v1.DrainsResponse.problem_starts:type_name -> hastate.v1.DrainsResponse.ProblemStartsEntry
-	61, // 39: hastate.v1.ForwardRequest.Item.command:type_name -> hastate.v1.Command
-	62, // 40: hastate.v1.ForwardResponse.Item.result:type_name -> hastate.v1.Result
-	29, // 41: hastate.v1.DrainsResponse.CandidatesEntry.value:type_name -> hastate.v1.CanvassResponse
-	5,  // 42: hastate.v1.RaftService.Heartbeat:input_type -> hastate.v1.HeartbeatRequest
-	3,  // 43: hastate.v1.RaftService.AppendEntries:input_type -> hastate.v1.AppendEntriesRequest
-	7,  // 44: hastate.v1.RaftService.AppendPipeline:input_type -> hastate.v1.AppendPipelineRequest
-	9,  // 45: hastate.v1.RaftService.RequestVote:input_type -> hastate.v1.RequestVoteRequest
-	11, // 46: hastate.v1.RaftService.RequestPreVote:input_type -> hastate.v1.RequestPreVoteRequest
-	13, // 47: hastate.v1.RaftService.TimeoutNow:input_type -> hastate.v1.TimeoutNowRequest
-	15, // 48: hastate.v1.RaftService.InstallSnapshot:input_type -> hastate.v1.InstallSnapshotRequest
-	18, // 49: hastate.v1.PeerService.Hello:input_type -> hastate.v1.HelloRequest
-	22, // 50: hastate.v1.PeerService.Join:input_type -> hastate.v1.JoinRequest
-	24, // 51: hastate.v1.PeerService.Forward:input_type -> hastate.v1.ForwardRequest
-	26, // 52: hastate.v1.PeerService.ReadIndex:input_type -> hastate.v1.ReadIndexRequest
-	28, // 53: hastate.v1.PeerService.Canvass:input_type -> hastate.v1.CanvassRequest
-	30, // 54: hastate.v1.PeerService.Nominate:input_type -> hastate.v1.NominateRequest
-	32, // 55: hastate.v1.PeerService.Granted:input_type -> hastate.v1.GrantedRequest
-	34, // 56: hastate.v1.PeerService.Fence:input_type -> hastate.v1.FenceRequest
-	36, // 57: hastate.v1.PeerService.CancelDrain:input_type -> hastate.v1.CancelDrainRequest
-	38, // 58: hastate.v1.PeerService.Drains:input_type -> hastate.v1.DrainsRequest
-	40, // 59: hastate.v1.GateHealthService.ReportHealth:input_type -> hastate.v1.ReportHealthRequest
-	6,  // 60: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
-	4,  // 61: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
-	8,  // 62: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
-	10, // 63: hastate.v1.RaftService.RequestVote:output_type -> hastate.v1.RequestVoteResponse
-	12, // 64: hastate.v1.RaftService.RequestPreVote:output_type -> hastate.v1.RequestPreVoteResponse
-	14, // 65: hastate.v1.RaftService.TimeoutNow:output_type -> hastate.v1.TimeoutNowResponse
-	17, // 66: hastate.v1.RaftService.InstallSnapshot:output_type -> hastate.v1.InstallSnapshotResponse
-	21, // 67: hastate.v1.PeerService.Hello:output_type -> hastate.v1.HelloResponse
-	23, // 68: hastate.v1.PeerService.Join:output_type -> hastate.v1.JoinResponse
-	25, // 69: hastate.v1.PeerService.Forward:output_type -> hastate.v1.ForwardResponse
-	27, // 70: hastate.v1.PeerService.ReadIndex:output_type -> hastate.v1.ReadIndexResponse
-	29, // 71: hastate.v1.PeerService.Canvass:output_type -> hastate.v1.CanvassResponse
-	31, // 72: hastate.v1.PeerService.Nominate:output_type -> hastate.v1.NominateResponse
-	33, // 73: hastate.v1.PeerService.Granted:output_type -> hastate.v1.GrantedResponse
-	35, // 74: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
-	37, // 75: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
-	39, // 76: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
-	41, // 77: hastate.v1.GateHealthService.ReportHealth:output_type -> hastate.v1.ReportHealthResponse
-	60, // [60:78] is the sub-list for method output_type
-	42, // [42:60] is the sub-list for method input_type
-	42, // [42:42] is the sub-list for extension type_name
-	42, // [42:42] is the sub-list for extension extendee
-	0,  // [0:42] is the sub-list for field type_name
+	44, // 21: hastate.v1.ForwardRequest.items:type_name -> hastate.v1.ForwardRequest.Item
+	45, // 22: hastate.v1.ForwardResponse.items:type_name -> hastate.v1.ForwardResponse.Item
+	49, // 23: hastate.v1.CanvassResponse.state:type_name -> hastate.v1.InstanceState
+	50, // 24: hastate.v1.CanvassResponse.tags:type_name -> hastate.v1.InstanceTags
+	51, // 25: hastate.v1.CanvassResponse.spare:type_name -> hastate.v1.Spare
+	52, // 26: hastate.v1.GrantedRequest.group:type_name -> hastate.v1.Group
+	53, // 27: hastate.v1.DrainsResponse.drains:type_name -> hastate.v1.Drain
+	54, // 28: hastate.v1.DrainsResponse.cancelled:type_name -> hastate.v1.Transition
+	46, // 29: hastate.v1.DrainsResponse.candidates:type_name -> hastate.v1.DrainsResponse.CandidatesEntry
+	47, // 30: hastate.v1.DrainsResponse.backups_configured:type_name -> hastate.v1.DrainsResponse.BackupsConfiguredEntry
+	55, // 31: hastate.v1.DrainsResponse.traffic:type_name -> hastate.v1.GateTraffic
+	56, // 32: hastate.v1.DrainsResponse.members:type_name -> hastate.v1.Member
+	57, // 33: hastate.v1.DrainsResponse.resume_support:type_name -> hastate.v1.ResumeSupport
+	58, // 34: hastate.v1.DrainsResponse.spare_moves:type_name -> hastate.v1.SpareMove
+	59, // 35: hastate.v1.DrainsResponse.app_gates:type_name -> hastate.v1.AppGateStatus
+	60, // 36: hastate.v1.DrainsResponse.uptimes:type_name -> hastate.v1.ServerUptime
+	61, // 37: hastate.v1.DrainsResponse.server_events:type_name -> hastate.v1.ServerEvent
+	48, // 38: hastate.v1.DrainsResponse.problem_starts:type_name -> hastate.v1.DrainsResponse.ProblemStartsEntry
+	40, // 39: hastate.v1.DrainsResponse.reported_problems:type_name -> hastate.v1.ReportedProblem
+	62, // 40: hastate.v1.ReportedProblem.problem:type_name -> hastate.v1.Problem
+	63, // 41: hastate.v1.ForwardRequest.Item.command:type_name -> hastate.v1.Command
+	64, // 42: hastate.v1.ForwardResponse.Item.result:type_name -> hastate.v1.Result
+	29, // 43: hastate.v1.DrainsResponse.CandidatesEntry.value:type_name -> hastate.v1.CanvassResponse
+	5,  // 44: hastate.v1.RaftService.Heartbeat:input_type -> hastate.v1.HeartbeatRequest
+	3,  // 45: hastate.v1.RaftService.AppendEntries:input_type -> hastate.v1.AppendEntriesRequest
+	7,  // 46: hastate.v1.RaftService.AppendPipeline:input_type -> hastate.v1.AppendPipelineRequest
+	9,  // 47: hastate.v1.RaftService.RequestVote:input_type -> hastate.v1.RequestVoteRequest
+	11, // 48: hastate.v1.RaftService.RequestPreVote:input_type -> hastate.v1.RequestPreVoteRequest
+	13, // 49: hastate.v1.RaftService.TimeoutNow:input_type -> hastate.v1.TimeoutNowRequest
+	15, // 50: hastate.v1.RaftService.InstallSnapshot:input_type -> hastate.v1.InstallSnapshotRequest
+	18, // 51: hastate.v1.PeerService.Hello:input_type -> hastate.v1.HelloRequest
+	22, // 52: hastate.v1.PeerService.Join:input_type -> hastate.v1.JoinRequest
+	24, // 53: hastate.v1.PeerService.Forward:input_type -> hastate.v1.ForwardRequest
+	26, // 54: hastate.v1.PeerService.ReadIndex:input_type -> hastate.v1.ReadIndexRequest
+	28, // 55: hastate.v1.PeerService.Canvass:input_type -> hastate.v1.CanvassRequest
+	30, // 56: hastate.v1.PeerService.Nominate:input_type -> hastate.v1.NominateRequest
+	32, // 57: hastate.v1.PeerService.Granted:input_type -> hastate.v1.GrantedRequest
+	34, // 58: hastate.v1.PeerService.Fence:input_type -> hastate.v1.FenceRequest
+	36, // 59: hastate.v1.PeerService.CancelDrain:input_type -> hastate.v1.CancelDrainRequest
+	38, // 60: hastate.v1.PeerService.Drains:input_type -> hastate.v1.DrainsRequest
+	41, // 61: hastate.v1.GateHealthService.ReportHealth:input_type -> hastate.v1.ReportHealthRequest
+	6,  // 62: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
+	4,  // 63: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
+	8,  // 64: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
+	10, // 65: hastate.v1.RaftService.RequestVote:output_type -> hastate.v1.RequestVoteResponse
+	12, // 66: hastate.v1.RaftService.RequestPreVote:output_type -> hastate.v1.RequestPreVoteResponse
+	14, // 67: hastate.v1.RaftService.TimeoutNow:output_type -> hastate.v1.TimeoutNowResponse
+	17, // 68: hastate.v1.RaftService.InstallSnapshot:output_type -> hastate.v1.InstallSnapshotResponse
+	21, // 69: hastate.v1.PeerService.Hello:output_type -> hastate.v1.HelloResponse
+	23, // 70: hastate.v1.PeerService.Join:output_type -> hastate.v1.JoinResponse
+	25, // 71: hastate.v1.PeerService.Forward:output_type -> hastate.v1.ForwardResponse
+	27, // 72: hastate.v1.PeerService.ReadIndex:output_type -> hastate.v1.ReadIndexResponse
+	29, // 73: hastate.v1.PeerService.Canvass:output_type -> hastate.v1.CanvassResponse
+	31, // 74: hastate.v1.PeerService.Nominate:output_type -> hastate.v1.NominateResponse
+	33, // 75: hastate.v1.PeerService.Granted:output_type -> hastate.v1.GrantedResponse
+	35, // 76: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
+	37, // 77: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
+	39, // 78: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
+	42, // 79: hastate.v1.GateHealthService.ReportHealth:output_type -> hastate.v1.ReportHealthResponse
+	62, // [62:80] is the sub-list for method output_type
+	44, // [44:62] is the sub-list for method input_type
+	44, // [44:44] is the sub-list for extension type_name
+	44, // [44:44] is the sub-list for extension extendee
+	0,  // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_internal_proto_init() }
@@ -3944,7 +4028,8 @@ func file_hastate_v1_internal_proto_init() {
 		(*InstallSnapshotRequest_Chunk)(nil),
 	}
 	file_hastate_v1_internal_proto_msgTypes[27].OneofWrappers = []any{}
-	file_hastate_v1_internal_proto_msgTypes[39].OneofWrappers = []any{
+	file_hastate_v1_internal_proto_msgTypes[28].OneofWrappers = []any{}
+	file_hastate_v1_internal_proto_msgTypes[40].OneofWrappers = []any{
 		(*ReportHealthRequest_GateReachable)(nil),
 		(*ReportHealthRequest_ImpairedGroup)(nil),
 		(*ReportHealthRequest_QueuedGroup)(nil),
@@ -3955,7 +4040,7 @@ func file_hastate_v1_internal_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_internal_proto_rawDesc), len(file_hastate_v1_internal_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   47,
+			NumMessages:   48,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -132,7 +132,7 @@ class Group(_message.Message):
     def __init__(self, name: _Optional[str] = ..., phase: _Optional[_Union[GroupPhase, str]] = ..., holder: _Optional[str] = ..., epoch: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., last_renew: _Optional[int] = ..., revoked: _Optional[bool] = ..., paused: _Optional[bool] = ..., pause_reason: _Optional[str] = ..., held: _Optional[bool] = ..., failovers_since_calm: _Optional[int] = ..., policy: _Optional[_Union[GroupPolicy, _Mapping]] = ..., desired_model: _Optional[_Union[_common_pb2.ModelRef, _Mapping]] = ..., nomination: _Optional[int] = ..., last_holder: _Optional[str] = ..., release_reason: _Optional[str] = ..., revision: _Optional[int] = ..., transitions: _Optional[int] = ..., released_unix_ms: _Optional[int] = ..., release_detect_ms: _Optional[int] = ...) -> None: ...
 
 class Instance(_message.Message):
-    __slots__ = ("group", "node_id", "address", "state", "reason", "model", "tags", "engine", "revision")
+    __slots__ = ("group", "node_id", "address", "state", "reason", "model", "tags", "engine", "revision", "code", "spare_state")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
@@ -142,6 +142,8 @@ class Instance(_message.Message):
     TAGS_FIELD_NUMBER: _ClassVar[int]
     ENGINE_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
+    CODE_FIELD_NUMBER: _ClassVar[int]
+    SPARE_STATE_FIELD_NUMBER: _ClassVar[int]
     group: str
     node_id: str
     address: str
@@ -151,7 +153,9 @@ class Instance(_message.Message):
     tags: InstanceTags
     engine: str
     revision: int
-    def __init__(self, group: _Optional[str] = ..., node_id: _Optional[str] = ..., address: _Optional[str] = ..., state: _Optional[_Union[_instance_pb2.InstanceState, str]] = ..., reason: _Optional[str] = ..., model: _Optional[_Union[_common_pb2.ModelRef, _Mapping]] = ..., tags: _Optional[_Union[InstanceTags, _Mapping]] = ..., engine: _Optional[str] = ..., revision: _Optional[int] = ...) -> None: ...
+    code: str
+    spare_state: str
+    def __init__(self, group: _Optional[str] = ..., node_id: _Optional[str] = ..., address: _Optional[str] = ..., state: _Optional[_Union[_instance_pb2.InstanceState, str]] = ..., reason: _Optional[str] = ..., model: _Optional[_Union[_common_pb2.ModelRef, _Mapping]] = ..., tags: _Optional[_Union[InstanceTags, _Mapping]] = ..., engine: _Optional[str] = ..., revision: _Optional[int] = ..., code: _Optional[str] = ..., spare_state: _Optional[str] = ...) -> None: ...
 
 class Spare(_message.Message):
     __slots__ = ("group", "node_id", "gpus", "state", "reason", "need", "rival_need", "holds", "locks", "last_start_ms", "asleep", "trial_due", "failure", "uncovered", "reserved")

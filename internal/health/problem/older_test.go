@@ -4,7 +4,7 @@ package problem
 
 import "testing"
 
-func TestKey(t *testing.T) {
+func TestOlderID(t *testing.T) {
 	for _, c := range []struct {
 		first  string
 		second string
@@ -18,8 +18,8 @@ func TestKey(t *testing.T) {
 		{"host 10.0.0.1, with 2 servers", "host 10.0.0.2, with 2 servers", false},
 		{"group 7b has no primary", "group 8b has no primary", false},
 	} {
-		if (Key(c.first) == Key(c.second)) != c.same {
-			t.Errorf("%+v: the keys are %q and %q", c, Key(c.first), Key(c.second))
+		if (OlderID(c.first) == OlderID(c.second)) != c.same {
+			t.Errorf("%+v: the keys are %q and %q", c, OlderID(c.first), OlderID(c.second))
 		}
 	}
 }
