@@ -31,6 +31,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/upstream"
 	"github.com/hastate/hastate/gate/internal/warm"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/primary/traffic"
 )
 
@@ -299,13 +300,19 @@ func (g *Gate) ReachesRemotePrimary(ctx context.Context) bool {
 }
 
 // Problems returns what an operator should fix about this gate, one line each. g may be nil.
-func (g *Gate) Problems() []string {
+func (g *Gate) Problems() []string { return problem.Lines(g.ProblemDetails()) }
+
+// ProblemDetails is Problems with their codes, for the gate's node.
+func (g *Gate) ProblemDetails() []problem.Problem {
 	if g == nil {
 		return nil
 	}
-	lines := append(g.client.Problems(), g.cfg.APIKeys.problem())
-	slices.Sort(lines)
-	return slices.DeleteFunc(lines, func(line string) bool { return line == "" })
+	problems := g.client.Problems()
+	if why := g.cfg.APIKeys.problem(); why != "" {
+		problems = append(problems, problem.Problem{Code: problem.KeysFile, Evidence: why})
+	}
+	slices.SortFunc(problems, func(a, b problem.Problem) int { return cmp.Compare(a.String(), b.String()) })
+	return problems
 }
 
 // Warnings names the requests that crash servers, the differences within pools, and the servers

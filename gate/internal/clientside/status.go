@@ -10,15 +10,16 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/balance"
+	"github.com/hastate/hastate/internal/health/problem"
 )
 
 // Problems returns what an operator should fix about the pools.
-func (g *Gate) Problems() []string {
-	var lines []string
+func (g *Gate) Problems() []problem.Problem {
+	var problems []problem.Problem
 	for _, pool := range g.pools {
-		lines = append(lines, pool.problems()...)
+		problems = append(problems, pool.problems()...)
 	}
-	return lines
+	return problems
 }
 
 // Warnings names the requests that crash servers, the differences within pools, and the servers
@@ -33,7 +34,7 @@ func (g *Gate) Warnings() []string {
 		// A probe says nothing about a server that has loaded another model since.
 		if !probe.support.Text && server.model == g.cfg.Cluster.Model(server.group, server.node) {
 			lines = append(lines, fmt.Sprintf(
-				"gate %s: streams of group %s on %s need --gate-resume always (gate.resume in fleet.yaml) "+
+				"gate %s: streams of group %s on %s need --gate-resume always "+
 					"to survive a failover: %s",
 				g.cfg.Node, server.group, server.node, probe.support))
 		}
@@ -53,39 +54,43 @@ func (p *pool) listsProblems(servers []balance.Server) bool {
 }
 
 // problems returns what an operator should fix about the pool.
-func (p *pool) problems() []string {
-	var lines []string
+func (p *pool) problems() []problem.Problem {
+	var problems []problem.Problem
 	servers := p.servers()
 
 	// Each gate reports what is wrong with its own server.
+	local := problem.Server(p.group, p.cfg.Node)
 	if p.local.Stalled() {
-		lines = append(lines, fmt.Sprintf("the engine of group %s on %s makes no progress, "+
-			"so its requests go to other servers if there are any: check its log",
-			p.group, p.cfg.Node))
+		problems = append(problems, problem.New(problem.ServerStalled, local,
+			"the engine of group %s on %s makes no progress, so its requests go to other servers if there are any",
+			p.group, p.cfg.Node).Fix("check its log"))
 	}
 	if wrong := p.local.Wrong(); wrong != "" {
-		lines = append(lines, fmt.Sprintf("the model server of group %s on %s gives wrong answers (%s), "+
-			"so its requests go to other servers if there are any: check its log, its GPU and its model files",
-			p.group, p.cfg.Node, wrong))
+		problems = append(problems, problem.New(problem.ServerWrongAnswers, local,
+			"the model server of group %s on %s gives wrong answers (%s), "+
+				"so its requests go to other servers if there are any",
+			p.group, p.cfg.Node, wrong).Fix("check its log, its GPU and its model files"))
 	}
 	if !p.listsProblems(servers) {
-		return lines
+		return problems
 	}
 
 	for i, server := range servers {
+		subject := problem.Server(p.group, server.Node)
 		if server.Degraded != "" {
-			advice := "check that host, or lower its --instance-weight (instance.weight in fleet.yaml)"
+			code, advice := problem.ServerSlow, "check that host, or lower its --instance-weight"
 			if server.Failing {
-				advice = "check its log"
+				code, advice = problem.ServerErrors, "check its log"
 			}
-			lines = append(lines, fmt.Sprintf("the model server of group %s on %s %s, and gets less traffic: %s",
-				p.group, server.Node, server.Degraded, advice))
+			problems = append(problems, problem.New(code, subject,
+				"the model server of group %s on %s %s, and gets less traffic",
+				p.group, server.Node, server.Degraded).Fix("%s", advice))
 		}
 		isLast := i == len(servers)-1 // it has no server to spill over to
 		if p.spills && server.Capacity == 0 && !isLast {
-			lines = append(lines, fmt.Sprintf("the model server of group %s on %s reports no capacity, "+
-				"so requests may never spill over: set --instance-capacity there (instance.capacity in fleet.yaml)",
-				p.group, server.Node))
+			problems = append(problems, problem.New(problem.ServerCapacityUnknown, subject,
+				"the model server of group %s on %s reports no capacity, so requests may never spill over",
+				p.group, server.Node).Fix("set --instance-capacity there"))
 		}
 	}
 
@@ -95,11 +100,11 @@ func (p *pool) problems() []string {
 	p.mu.Unlock()
 	largest, capacityLeft, known := balance.Reserve(servers)
 	if known && load > capacityLeft {
-		lines = append(lines, fmt.Sprintf("group %s averages %d concurrent requests, "+
-			"but has capacity for %d if %s is lost: add a server or reduce the load",
-			p.group, load, capacityLeft, largest))
+		problems = append(problems, problem.New(problem.CapacityShort, problem.Subject{Group: p.group},
+			"group %s averages %d concurrent requests, but has capacity for %d if %s is lost",
+			p.group, load, capacityLeft, largest).Fix("add a server or reduce the load"))
 	}
-	return lines
+	return problems
 }
 
 // warnings names the differences between the group's servers that cost it capacity. They are the
