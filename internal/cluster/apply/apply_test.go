@@ -56,7 +56,7 @@ func TestParseInspection(t *testing.T) {
 	}
 	for _, output := range []string{
 		"This account is restricted.\n",
-		factsBegin + "\nversion\n\n" + string(archive(installed))[:700+400],
+		factsBegin + "\nversion\n\n" + string(archive(installed))[:50],
 	} {
 		if _, _, err := parseInspection(output); err == nil {
 			t.Errorf("no error for %.40q", output)

@@ -3,13 +3,11 @@
 package apply
 
 import (
-	"archive/tar"
 	"bytes"
 	"context"
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"strconv"
@@ -108,7 +106,7 @@ func parseInspection(output string) (facts map[string]string, files provision.Fi
 	if !found {
 		return nil, nil, errors.New("ssh did not run the command: check for a ForceCommand or a restricted shell")
 	}
-	factLines, tarData, _ := strings.Cut(output, "\n\n")
+	factLines, fileLines, _ := strings.Cut(output, "\n\n")
 
 	facts = map[string]string{}
 	for line := range strings.SplitSeq(factLines, "\n") {
@@ -116,7 +114,7 @@ func parseInspection(output string) (facts map[string]string, files provision.Fi
 		facts[name] = value
 	}
 
-	files, err = readInstalledFiles(tarData)
+	files, err = readInstalledFiles(fileLines)
 	if err != nil {
 		return nil, nil, fmt.Errorf("read the installed files: %w", err)
 	}
@@ -125,28 +123,6 @@ func parseInspection(output string) (facts map[string]string, files provision.Fi
 		return facts, nil, nil
 	}
 	return facts, files, nil
-}
-
-// readInstalledFiles returns the files in a tar archive, by their names in a host's directory.
-func readInstalledFiles(tarData string) (provision.Files, error) {
-	files := provision.Files{}
-	reader := tar.NewReader(strings.NewReader(tarData))
-	for {
-		header, err := reader.Next()
-		if errors.Is(err, io.EOF) {
-			return files, nil
-		}
-		if err != nil {
-			return nil, err
-		}
-		data, err := io.ReadAll(reader)
-		if err != nil {
-			return nil, err
-		}
-		name := strings.TrimPrefix(header.Name, "/etc/hanode/")
-		name = strings.TrimPrefix(name, "/etc/keepalived/")
-		files[name] = string(data)
-	}
 }
 
 // unreachable reports whether the host could not be inspected.
@@ -260,17 +236,4 @@ func (o *changeOutput) add(line string) {
 	default:
 		o.progress(text)
 	}
-}
-
-// archive packs files as the input of installScript.
-func archive(files provision.Files) []byte {
-	// The writer's errors are ignored, because it writes to memory.
-	var data bytes.Buffer
-	writer := tar.NewWriter(&data)
-	for _, name := range slices.Sorted(maps.Keys(files)) {
-		_ = writer.WriteHeader(&tar.Header{Name: name, Mode: 0o600, Size: int64(len(files[name]))})
-		_, _ = io.WriteString(writer, files[name])
-	}
-	_ = writer.Close()
-	return data.Bytes()
 }

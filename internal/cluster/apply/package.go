@@ -3,6 +3,7 @@
 package apply
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/sha256"
@@ -12,6 +13,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/hastate/hastate/internal/base/fsutil"
 	"github.com/hastate/hastate/internal/cluster/debpackage"
 )
 
@@ -25,6 +27,8 @@ type Package struct {
 	// checksum is the SHA-256 of data, in hexadecimal.
 	checksum string
 	data     []byte
+	// built is set if this run has built it.
+	built bool
 }
 
 // ReadPackage reads a .deb or an .rpm.
@@ -90,7 +94,35 @@ func (r *Run) choosePackages(ctx context.Context) error {
 		}
 		h.pkg = newPackage(name, data)
 		h.pkg.architecture = h.architecture()
+		h.pkg.built = true
 		r.Packages = append(r.Packages, h.pkg)
+	}
+	return nil
+}
+
+// packageDir is the subdirectory of the fleet's directory that has the packages of --build.
+const packageDir = "packages"
+
+// keepBuiltPackages writes the packages that this run has built, for the hosts of applications and
+// for a rollback. It keeps the previous build of each too.
+func (r *Run) keepBuiltPackages() error {
+	for _, p := range r.Packages {
+		if !p.built {
+			continue
+		}
+		path := r.Plan.Path(packageDir, "hastate_"+p.architecture+p.format)
+		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+			return err
+		}
+		if old, err := os.ReadFile(path); err == nil && !bytes.Equal(old, p.data) {
+			if err := os.Rename(path, r.Plan.Path(packageDir, "previous_"+filepath.Base(path))); err != nil {
+				return err
+			}
+		}
+		if err := fsutil.WriteFile(path, p.data); err != nil {
+			return fmt.Errorf("keep the package: %w", err)
+		}
+		r.report("the package is in " + path)
 	}
 	return nil
 }

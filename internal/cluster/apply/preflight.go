@@ -57,6 +57,7 @@ func (r *Run) preflight(ctx context.Context) error {
 		}
 		h.checkClock(found)
 		h.checkSpace(found)
+		h.checkSELinux(found)
 		r.checkPackage(ctx, h, found)
 		r.checkSurroundings(ctx, h, found)
 	})
@@ -142,12 +143,18 @@ func (h *host) query(ctx context.Context, script string, stdin []byte, args ...s
 	return strings.Split(output.String(), "\n"), err
 }
 
-// checkSurroundings checks that the host has its programs, and tries to reach the other hosts.
+// checkSurroundings checks that the host has its programs and weights, and tries to reach the other hosts.
 func (r *Run) checkSurroundings(ctx context.Context, h *host, found *findings) {
 	programs := h.programs()
 	var questions []string
 	for program := range programs {
 		questions = append(questions, "program "+program)
+	}
+	starting := h.startingServers()
+	warnOfDownloads(starting, found)
+	weightPaths := h.weightPaths(starting)
+	for file := range weightPaths {
+		questions = append(questions, "weights "+file)
 	}
 	for _, peer := range r.peersOf(h) {
 		if net.ParseIP(peer.Address) == nil {
@@ -167,6 +174,11 @@ func (r *Run) checkSurroundings(ctx context.Context, h *host, found *findings) {
 	for program, certain := range programs {
 		if slices.Contains(failed, "program "+program) {
 			found.add(certain && getsInstall, "%s does not have the program %s", h.Address, program)
+		}
+	}
+	for file, certain := range weightPaths {
+		if slices.Contains(failed, "weights "+file) {
+			found.add(certain, "%s", h.unreadableWeights(file))
 		}
 	}
 	h.failedChecks = failed
@@ -206,10 +218,9 @@ func (h *host) ask(ctx context.Context, questions []string) (failed []string, er
 			questions,
 			func(question string) bool { return !slices.Contains(lines, question) },
 		)
-		mayPass := slices.ContainsFunc(
-			questions,
-			func(question string) bool { return !strings.HasPrefix(question, "program ") },
-		)
+		mayPass := slices.ContainsFunc(questions, func(question string) bool {
+			return strings.HasPrefix(question, "name ") || strings.HasPrefix(question, "port ")
+		})
 		return err != nil || !mayPass
 	})
 	return questions, err

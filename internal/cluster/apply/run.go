@@ -26,6 +26,9 @@ func (r *Run) Do(ctx context.Context) (problems []string, err error) {
 	ctx, r.cancel = context.WithCancelCause(ctx)
 	defer r.cancel(nil)
 
+	if err := r.keepBuiltPackages(); err != nil {
+		return nil, err
+	}
 	if r.connected() {
 		err = r.begin(ctx)
 	} else {
@@ -48,6 +51,8 @@ func (r *Run) Do(ctx context.Context) (problems []string, err error) {
 	if err := r.verify(ctx); err != nil {
 		return nil, err
 	}
+
+	r.checkVirtualAddress(ctx)
 
 	// The steps are done, so they are confirmed even if the run has been canceled since.
 	canceled := context.Cause(ctx)

@@ -21,7 +21,9 @@ var fakePrograms = map[string]string{
 	// As sshd does, it gives its last argument to the login shell.
 	"ssh": `for command do :; done
 exec "${LOGIN_SHELL:-sh}" -c "$command"`,
-	"id": `echo "${FAKE_UID:-0}"`,
+	// A minimal host has none.
+	"tar": `exit 127`,
+	"id":  `echo "${FAKE_UID:-0}"`,
 	// It wants $FAKE_PASSWORD if that is set. Once it has got it, it only asks again with -k.
 	"sudo": `while :; do
   case $1 in
@@ -83,7 +85,6 @@ func newFakeHost(t *testing.T, files map[string]string) *fakeHost {
 	}
 	t.Setenv("ROOT", h.root)
 	t.Setenv("PATH", h.path("bin")+":"+os.Getenv("PATH"))
-	t.Setenv("TAR_OPTIONS", "--transform=s,^"+h.root+",,")
 	return h
 }
 

@@ -22,6 +22,7 @@ import (
 	"github.com/hastate/hastate/internal/hanode/config"
 	"github.com/hastate/hastate/internal/process/child"
 	"github.com/hastate/hastate/internal/process/container"
+	"github.com/hastate/hastate/internal/servers/weights"
 )
 
 var (
@@ -33,15 +34,9 @@ var (
 		"TORCH_EXTENSIONS_DIR",
 		"TORCHINDUCTOR_CACHE_DIR", "TRITON_CACHE_DIR", "CUDA_CACHE_PATH", "FLASHINFER_WORKSPACE_BASE", "TMPDIR", "HOME",
 	}
-	// The flags that name a directory to write to, a file to write to, and a model to read.
+	// The flags that name a directory to write to, and a file to write to.
 	outputDirFlags  = []string{"--download-dir", "--slot-save-path", "--huggingface-hub-cache", "--crash-dump-folder"}
 	outputFileFlags = []string{"--log-file"}
-	modelFlags      = []string{
-		"serve", "-m", "--model", "--model-path", "--model-id", "--model-repository", "--model-store", "--mmproj",
-		"--tokenizer", "--chat-template-file",
-	}
-	// With one of downloadFlags, llama.cpp's --model is where it saves the model.
-	downloadFlags = []string{"-mu", "--model-url", "-hf", "--hf-repo"}
 
 	// sandboxedPath matches a path, also after a flag's =, that the unit's ProtectHome or
 	// PrivateTmp hides.
@@ -78,14 +73,6 @@ func pathsAfter(command, flags []string) (paths []string) {
 		}
 	}
 	return paths
-}
-
-// modelPaths returns the files and directories that must exist for the server to start.
-func modelPaths(command []string) []string {
-	if slices.ContainsFunc(command, func(word string) bool { return slices.Contains(downloadFlags, word) }) {
-		return nil
-	}
-	return pathsAfter(command, modelFlags)
 }
 
 // serverVariable returns a variable as the server gets it: from its command, or else from getenv.
@@ -141,14 +128,9 @@ func writablePaths(o config.Options, getenv func(string) string) []string {
 	})
 }
 
-// serverProgram matches a command whose arguments go straight to a model server, and not to a
-// wrapper.
-var serverProgram = regexp.MustCompile(`^(?:vllm|sglang|llama-server|ollama|tritonserver|text-generation-launcher|` +
-	`python[\d.]* -m (?:vllm|sglang)\S*)(?: |$)`)
-
 func isKnownServer(command []string) bool {
 	_, program := child.Unwrap(command)
-	return len(program) > 0 && serverProgram.MatchString(filepath.Base(program[0])+" "+strings.Join(program[1:], " "))
+	return weights.ReadDirectly(program)
 }
 
 // CheckAccess reports what this process, which runs as the service does, cannot read or write. A
@@ -156,7 +138,7 @@ func isKnownServer(command []string) bool {
 // warnings.
 func CheckAccess(ctx context.Context, o config.Options, stderr io.Writer) error {
 	var errs []error
-	for _, path := range modelPaths(hostCommand(o)) {
+	for _, path := range weights.Paths(hostCommand(o)) {
 		if _, err := os.Stat(path); errors.Is(err, os.ErrNotExist) && !isKnownServer(o.Child.Command) {
 			// A wrapper may download it, or mean a path in a container.
 			fmt.Fprintln(stderr, "hanode: warning:", unreadable(path, err))

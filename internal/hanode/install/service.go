@@ -22,6 +22,7 @@ import (
 
 	"github.com/hastate/hastate/internal/backup/backupstore"
 	"github.com/hastate/hastate/internal/base/fsutil"
+	"github.com/hastate/hastate/internal/servers/weights"
 )
 
 const (
@@ -66,7 +67,7 @@ func (in *installation) addDropIns(stderr io.Writer) error {
 		// node down.
 		settings = append(settings, "ReadWritePaths="+strconv.Quote("-"+strings.ReplaceAll(dir, "%", "%%")))
 	}
-	for _, path := range slices.Concat(writable, modelPaths(hostCommand(o))) {
+	for _, path := range slices.Concat(writable, weights.Paths(hostCommand(o))) {
 		if point, _ := backupstore.MountOf(path); point != "/" {
 			mount := unit.UnitNamePathEscape(point) + ".mount"
 			dependencies = append(dependencies, "Wants="+mount, "After="+mount)

@@ -37,6 +37,33 @@ run_to_completion() {
   fi
 }
 
+# Runs dpkg or rpm as soon as no other program has its lock. Unattended upgrades hold that for minutes.
+# It reports the wait on descriptor 3, and ends the script after LOCK_PATIENCE seconds.
+LOCK_PATIENCE=1800
+exec 3>&1
+when_unlocked() {
+  waited=0
+  until said=$(LC_ALL=C "$@" 2>&1 3>&-); do
+    case $said in
+    *'locked by another process'* | *"can't create transaction lock"*'temporarily unavailable'*) ;;
+    *)
+      printf '%s\n' "$said"
+      return 1
+      ;;
+    esac
+    if [ "$waited" -ge "$LOCK_PATIENCE" ]; then
+      echo "another program has held the lock of $1 for $((waited / 60)) minutes: let it finish, or end it" |
+        print_as_error >&3
+      exit 1
+    fi
+    if [ $((waited % 30)) = 0 ]; then
+      echo "waiting for the lock of $1, which another program holds" >&3 || true
+    fi
+    sleep 2
+    waited=$((waited + 2))
+  done
+}
+
 # Gives each line the prefix of hanode's errors, by which host.go tells them from progress.
 print_as_error() {
   sed 's/^\(hanode: \)\{0,1\}/hanode: /'

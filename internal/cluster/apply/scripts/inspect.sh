@@ -1,7 +1,7 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
-# Prints a marker, one "NAME VALUE" line for each fact, an empty line, and a tar archive of the
-# installed files. parseInspection in host.go reads that.
+# Prints a marker, one "NAME VALUE" line for each fact, an empty line, and the installed files
+# in the format of archive.go. parseInspection in host.go reads that.
 # shellcheck disable=SC2046 # word splitting puts each fact on one line
 
 echo hastate-facts
@@ -35,16 +35,27 @@ fi
 for directory in /usr /var/lib /run; do
   echo "free:$directory" $(df -k --output=avail "$directory" 2>/dev/null | tail -n 1)
 done
+if [ "$(getenforce 2>/dev/null)" = Enforcing ]; then
+  echo selinux-keepalived $(getsebool keepalived_connect_any 2>/dev/null | sed 's/.*> *//')
+fi
 echo clock $(date +%s)
 echo
 
-if [ ! -d "$CONFIG_DIR" ]; then
-  exit 0
-fi
+print_file() {
+  content=$(base64 -w 0 "$1" 2>/dev/null)
+  # An install may delete a file while it is being read, which is not a failure here.
+  case $? in
+  0) printf ':%s %s\n' "$content" "$1" ;;
+  *) [ ! -e "$1" ] || base64 "$1" >/dev/null || exit 1 ;;
+  esac
+}
+
+for file in "$CONFIG_DIR"/.installed "$CONFIG_DIR"/* "$CONFIG_DIR"/*/*; do
+  if [ -f "$file" ]; then
+    print_file "$file"
+  fi
+done
 if keepalived_is_ours; then
-  tar -chPf - "$CONFIG_DIR" "$KEEPALIVED_CONFIG"
-else
-  tar -chPf - "$CONFIG_DIR"
+  print_file "$KEEPALIVED_CONFIG"
 fi
-# tar exits with 1 if a file changed while it was being read, which is not a failure here.
-[ $? -le 1 ]
+echo end

@@ -5,9 +5,9 @@ format=$1
 
 install_package() {
   if [ "$format" = .deb ]; then
-    dpkg --force-confold -i "$1"
+    when_unlocked dpkg --force-confold -i "$1"
   else
-    rpm -U --replacepkgs --oldpackage "$1"
+    when_unlocked rpm -U --replacepkgs --oldpackage "$1"
   fi
 }
 
@@ -47,9 +47,9 @@ restore_package() {
       fi
     done
   elif [ "$format" = .deb ]; then
-    dpkg --remove hastate || return
+    when_unlocked dpkg --remove hastate || return
   else
-    rpm -e hastate || return
+    when_unlocked rpm -e hastate || return
   fi
   mv "$previous/${PACKAGE_NOTE##*/}" "$PACKAGE_NOTE" 2>/dev/null
   rm -rf "$previous"

@@ -19,8 +19,8 @@ for data in "$DATA_DIR" "$SERVER_DATA_DIR"; do
 done
 rm -rf "$DATA_DIR".removed-* "$SERVER_DATA_DIR".removed-* "$BACKUP_DIR"/removed-* "$PACKAGE_DIR" "$PACKAGE_NOTE"
 if dpkg --status hastate >/dev/null 2>&1; then
-  run_to_completion dpkg --purge hastate
+  run_to_completion when_unlocked dpkg --purge hastate
 elif rpm -q hastate >/dev/null 2>&1; then
-  run_to_completion rpm -e hastate
+  run_to_completion when_unlocked rpm -e hastate
 fi
 rm -rf "$CONFIG_DIR" "$ROLLBACK_FILE"
