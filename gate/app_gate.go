@@ -218,3 +218,10 @@ func (a *AppGate) Shutdown(ctx context.Context) error {
 	const reloading = false
 	return a.front.Shutdown(ctx, downstream.LastCall, reloading)
 }
+
+// Retire is Shutdown for a gate whose port another process serves. It keeps idle connections open
+// for longer, so that a client that reuses one still gets a response.
+func (a *AppGate) Retire(ctx context.Context) error {
+	const reloading = true
+	return a.front.Shutdown(ctx, reloadLastCall, reloading)
+}

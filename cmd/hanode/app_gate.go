@@ -18,7 +18,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/coreos/go-systemd/v22/daemon"
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/credentials/insecure"
 
@@ -62,7 +61,8 @@ inbound port. It learns the members and their routes, and then balances, retries
 their gates. The members check each request's API key, limits and path.
 
 BUNDLE is the directory app-gate that "hactl init" writes, or the gate.yaml in it. Flags override
-that file. The first SIGINT or SIGTERM lets running requests finish, and a second one cuts them.`,
+that file. The first SIGINT or SIGTERM lets running requests finish, and a second one cuts them.
+On Linux, "hanode reload PID" switches it to a new binary or bundle without refusing a connection.`,
 		Example: `  hanode gate app-gate
   hanode gate --members gpu1:7001,gpu2:7001 --tls-cert gate.pem --tls-key gate.key --tls-ca ca.pem`,
 		Args: func(cmd *cobra.Command, args []string) error {
@@ -208,13 +208,5 @@ func (o *appGateOptions) run(ctx context.Context, stderr io.Writer) error {
 		// It ends with ctx.
 		reloading.Go(func() { _ = tlscert.NewReloader([]*tlscert.Certificate{cert}, func() {}, cfg.Logger).Run(ctx) })
 	}
-	l, err := new(net.ListenConfig).Listen(ctx, "tcp", o.Listen)
-	if err != nil {
-		return fmt.Errorf("%w: choose another address with --listen", err)
-	}
-	cfg.Logger.Info("the gate is listening", "url", "http://"+l.Addr().String())
-	if _, err := daemon.SdNotify(true, daemon.SdNotifyReady); err != nil {
-		cfg.Logger.Warn("cannot notify systemd; it will stop this gate at its start timeout", "error", err)
-	}
-	return appgate.Run(ctx, cfg, l)
+	return serveAppGate(ctx, cfg, o.Listen)
 }

@@ -9,6 +9,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"os/signal"
 	"runtime"
@@ -17,6 +18,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/api/appgate"
 	"github.com/hastate/hastate/internal/base/build"
 )
 
@@ -53,4 +55,14 @@ func main() {
 		os.Exit(2)
 	}
 	os.Exit(1)
+}
+
+// serveAppGate runs a gate that cannot be reloaded.
+func serveAppGate(ctx context.Context, cfg appgate.Config, address string) error {
+	l, err := new(net.ListenConfig).Listen(ctx, "tcp", address)
+	if err != nil {
+		return fmt.Errorf("%w: choose another address with --listen", err)
+	}
+	cfg.Logger.Info("the gate is listening", "url", "http://"+l.Addr().String())
+	return appgate.Run(ctx, cfg, l)
 }

@@ -6,6 +6,7 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/hastate/hastate/internal/api/appgate"
 	"github.com/hastate/hastate/internal/hanode/reloader"
 )
 
@@ -22,14 +24,16 @@ func newReloadCommand() *cobra.Command {
 	withEnv := false
 	cmd := &cobra.Command{
 		Use:   "reload PID",
-		Short: "Switch a running node to a new binary or configuration",
+		Short: "Switch a running node or application gate to a new binary or configuration",
 		Long: `Make the 'hanode run' with this PID read its binary and config file again. Its ports
 stay open, running requests finish, and a gate-fenced model server keeps running
 unless its command or environment has changed. 'systemctl reload hanode' runs this command.
 
 It returns when the node and its model server are ready again. If the new binary or
 configuration is refused, the node keeps the old ones, and the exit code is 1.
-It is also 1 if the model server exits while it starts.`,
+It is also 1 if the model server exits while it starts.
+
+A 'hanode gate' reloads in the same way. Its new process takes over once a member has responded.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			pid, err := strconv.Atoi(strings.Join(args, " "))
 			if err != nil || pid < 1 {
@@ -53,4 +57,9 @@ It is also 1 if the model server exits while it starts.`,
 		"interrupt requests that neither finish nor move within the drain timeout")
 	cmd.Flags().BoolVar(&withEnv, "env", false, "replace the node's environment variables with those of this command")
 	return cmd
+}
+
+// serveAppGate runs a gate that can be reloaded.
+func serveAppGate(ctx context.Context, cfg appgate.Config, address string) error {
+	return reloader.FromContext(ctx).RunAppGate(ctx, cfg, address)
 }

@@ -3,8 +3,9 @@
 package appgate
 
 import (
+	"cmp"
 	"context"
-	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"sync"
@@ -16,7 +17,7 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 )
 
-// Config is what Run needs. Only AccessLog and Idle are optional.
+// Config is what Run needs. AccessLog, Idle, TakeOver and Replaced are optional.
 type Config struct {
 	// Name is what status shows.
 	Name string
@@ -29,13 +30,23 @@ type Config struct {
 	StopTimeout time.Duration
 	// Idle is called now and then while there are no requests.
 	Idle func()
+	// TakeOver is set while another process serves the port. Run then accepts no connection until it
+	// has routes and has called TakeOver.
+	TakeOver func()
+	// Replaced is closed once another process serves the port. Run then returns when its requests
+	// have ended.
+	Replaced <-chan struct{}
 }
 
-// idleReports is the number of reports without a request between two calls of Config.Idle.
-const idleReports = 5
+const (
+	// idleReports is the number of reports without a request between two calls of Config.Idle.
+	idleReports = 5
+	// takeOverTimeout is how long a gate that is to replace another waits for its routes.
+	takeOverTimeout = 30 * time.Second
+)
 
-// Run serves clients on l until ctx ends, and then lets their requests finish. It fails if the
-// members refuse the gate at its start.
+// Run serves clients on l until ctx ends or it is replaced, and then lets their requests finish. It
+// fails if the members refuse the gate at its start.
 func Run(ctx context.Context, cfg Config, l net.Listener) error {
 	r := newReporter()
 	g, err := gate.NewAppGate(gate.AppConfig{ID: r.id, Logger: cfg.Logger, AccessLog: cfg.AccessLog, Traffic: &r.meter})
@@ -52,8 +63,23 @@ func Run(ctx context.Context, cfg Config, l net.Listener) error {
 	for range watchers {
 		tasks.Go(func() { r.run(running) })
 	}
+	if cfg.TakeOver != nil {
+		if err := r.awaitRoutes(ctx, running); err != nil {
+			stop(err)
+			_ = l.Close()         // the connections are for the other process
+			_ = g.Run(running, l) // it ends the gate's goroutines
+			return err
+		}
+		cfg.TakeOver()
+	}
 	tasks.Go(func() { stop(g.Run(running, l)) })
-	for idle := 0; retry.SleepOrWake(running, reportInterval, ctx.Done()) == nil && ctx.Err() == nil; idle++ {
+
+	drained := make(chan struct{})
+	tasks.Go(func() {
+		defer close(drained)
+		drain(ctx, running, cfg, g)
+	})
+	for idle := 0; retry.SleepOrWake(running, reportInterval, drained) == nil && !isClosed(drained); idle++ {
 		if r.report(running, false) {
 			idle = 0
 		} else if idle%idleReports == 1 && cfg.Idle != nil {
@@ -63,13 +89,66 @@ func Run(ctx context.Context, cfg Config, l net.Listener) error {
 	if running.Err() != nil {
 		return context.Cause(running)
 	}
-	cfg.Logger.Info("stopping: waiting for running requests", "timeout", cfg.StopTimeout)
-	patience, cancel := context.WithTimeout(running, cfg.StopTimeout)
-	defer cancel()
-	if err = g.Shutdown(patience); errors.Is(err, context.DeadlineExceeded) {
-		cfg.Logger.Warn("the stop timeout has passed: cutting the requests that still run")
-		err = nil
-	}
 	r.report(running, true)
-	return err
+	return nil
+}
+
+// awaitRoutes returns nil once a member has responded. It gives up if either context ends.
+func (f *follower) awaitRoutes(ctx, running context.Context) error {
+	routed := false
+	retry.PollFor(running, takeOverTimeout, 10*time.Millisecond, func() bool {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		routed = f.source != nil
+		return routed || ctx.Err() != nil
+	})
+	if routed {
+		return nil
+	}
+	timeout := fmt.Errorf("no member has responded within %v: see the gate's log", takeOverTimeout)
+	return cmp.Or(context.Cause(running), context.Cause(ctx), timeout)
+}
+
+// drain waits until the gate is stopped or replaced, and then until its requests have ended. They
+// get StopTimeout from the end of ctx.
+func drain(ctx, running context.Context, cfg Config, g *gate.AppGate) {
+	select {
+	case <-ctx.Done():
+	case <-cfg.Replaced:
+	case <-running.Done():
+		return
+	}
+
+	var timer sync.WaitGroup
+	defer timer.Wait()
+	patience, cancel := context.WithCancel(running)
+	defer cancel()
+	timer.Go(func() {
+		select {
+		case <-ctx.Done():
+		case <-patience.Done():
+			return
+		}
+		cfg.Logger.Info("stopping: waiting for running requests", "timeout", cfg.StopTimeout)
+		if retry.Sleep(patience, cfg.StopTimeout) == nil {
+			cfg.Logger.Warn("the stop timeout has passed: cutting the requests that still run")
+			cancel()
+		}
+	})
+
+	// They fail only if patience ends.
+	if isClosed(cfg.Replaced) {
+		_ = g.Retire(patience)
+	} else {
+		_ = g.Shutdown(patience)
+	}
+}
+
+func isClosed(signal <-chan struct{}) bool {
+	select {
+	case <-signal:
+		return true
+	default:
+		return false
+	}
 }

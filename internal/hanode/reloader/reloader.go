@@ -15,6 +15,8 @@
 //  4. The old gate finishes its requests. The first process then stays as the parent of all later
 //     ones, so that systemd keeps watching the same PID.
 //
+// An application gate has simpler steps, which are in app_gate.go.
+//
 // Different releases talk to each other here, so the JSON of handover, Request and Response must
 // stay compatible. Package reload passes the files between the processes.
 package reloader
@@ -86,6 +88,8 @@ type handover struct {
 	Spare        *child.SpareState
 	// Options replace its own. They are set only for the same binary.
 	Options *config.Options
+	// GateServes is set by an application gate that serves until the next one takes over.
+	GateServes bool
 }
 
 // Reloader takes a node over from the previous process, and passes it to the next.

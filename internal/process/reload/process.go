@@ -6,7 +6,8 @@
 // pipes.
 //
 // The first process never exits before the last: it becomes the parent of all later ones, so a
-// service manager keeps watching the same PID. Later processes die when the first one does.
+// service manager keeps watching the same PID. Later processes die when the first one does, unless they
+// have called Outlive.
 // Different releases talk to each other here, so file names and JSON fields must stay compatible.
 package reload
 
@@ -22,6 +23,7 @@ import (
 	"os"
 	"os/exec"
 	"slices"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -53,6 +55,8 @@ type Process struct {
 	// children is nil in all processes but the first.
 	children *os.File
 	current  int
+	// orphaned is the argument of Outlive, or nil.
+	orphaned atomic.Pointer[func()]
 }
 
 type message struct {
@@ -70,7 +74,7 @@ func First() *Process {
 			self = path
 		}
 	}
-	return &Process{Executable: self, kept: map[string]*os.File{}}
+	return &Process{Executable: self, inherited: map[string]*os.File{}, kept: map[string]*os.File{}}
 }
 
 // Inherit returns the Process of a program that was started with Flag, and decodes what was passed
@@ -96,10 +100,20 @@ func Inherit(state any) (*Process, error) {
 	p.kept[parentFile] = parent
 	go func() { // for the life of the process
 		_, _ = io.Copy(io.Discard, parent)
+		if orphaned := p.orphaned.Load(); orphaned != nil {
+			(*orphaned)()
+			return
+		}
 		_ = unix.Kill(os.Getpid(), unix.SIGKILL)
 	}()
 	return p, nil
 }
+
+// Outlive makes the exit of the first process call orphaned, and not kill this one.
+func (p *Process) Outlive(orphaned func()) { p.orphaned.Store(&orphaned) }
+
+// Provide gives the first process a file as if it had inherited it.
+func (p *Process) Provide(name string, file *os.File) { p.inherited[name] = file }
 
 // IsFirst reports whether no other process came before this one.
 func (p *Process) IsFirst() bool { return p.previous == nil }
