@@ -5,23 +5,15 @@ package main
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
-	"os"
-	"os/user"
-	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
-	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/cluster/apply"
 	"github.com/hastate/hastate/internal/cluster/provision"
-	"github.com/hastate/hastate/internal/observe/describe"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -31,6 +23,7 @@ var errDiffers = errors.New("the fleet differs from its file")
 type applyFlags struct {
 	apply.Options
 	dir          string
+	operator     string
 	packageFiles []string
 	bake         time.Duration
 	stepTimeout  time.Duration
@@ -52,7 +45,8 @@ failure or interruption, run it again. Exit code 0 means that every model serves
 the file says.
 
 It writes DIR as 'hactl init' does. It runs your ssh, with your configuration, and needs
-root or sudo on the hosts. It refuses a directory that lacks a change that the fleet has.
+root or sudo on the hosts. DIR needs only fleet.yaml, because the hosts keep a sealed copy
+of the rest. It refuses a fleet.yaml that lacks a change that the fleet has.
 
 With --dry-run, the exit code is 0 if nothing differs, and 6 if something does.`,
 		Example: `  hactl apply --dir prod --package hastate_0.5.0_linux_amd64.deb
@@ -63,6 +57,7 @@ With --dry-run, the exit code is 0 if nothing differs, and 6 if something does.`
 	}
 	f := cmd.Flags()
 	f.StringVar(&o.dir, "dir", "", "`directory` with fleet.yaml; it holds the CA key, so keep it private")
+	f.StringVar(&o.operator, "operator", "", operatorUsage)
 	f.StringArrayVar(&o.packageFiles, "package", nil,
 		"the hastate .deb or .rpm `file` to install on the hosts that do not have it; repeat it for each architecture")
 	f.StringVar(
@@ -80,12 +75,12 @@ With --dry-run, the exit code is 0 if nothing differs, and 6 if something does.`
 		apply.DefaultStepTimeout,
 		"how long a server may take to load a new model version",
 	)
-	f.BoolVar(&o.dryRun, "dry-run", false, "show the plan, and change nothing")
+	f.BoolVar(&o.dryRun, "dry-run", false, "show the plan, and change nothing on the hosts")
 	f.BoolVar(&o.yes, "yes", false, "do not prompt for confirmation")
 	f.BoolVar(&o.Force, "force", false,
 		"go on without a quorum, and even if a step interrupts service or leaves no redundancy")
 	f.BoolVar(&o.Overwrite, "overwrite", false,
-		"apply a directory that is older than the fleet or has diverged, and undo the changes that it lacks")
+		"apply a fleet.yaml that is older than the fleet or has diverged, and undo the changes that it lacks")
 	return cmd
 }
 
@@ -101,81 +96,8 @@ func (f applyFlags) rolloutPlan() (*pb.RolloutPlan, error) {
 	return plan, err
 }
 
-// applyOptions reads the directory and the package.
-func (a *app) applyOptions(f applyFlags) (o apply.Options, err error) {
-	o = f.Options
-	if f.dir == "" {
-		return o, usagef("--dir is required")
-	}
-	if len(a.target.Endpoints) > 0 {
-		return o, usagef("this command takes the endpoints from %s: remove --endpoints", provision.FleetFile)
-	}
-	o.Rollout, err = f.rolloutPlan()
-	if err != nil {
-		return o, err
-	}
-	for _, file := range f.packageFiles {
-		if file == "" {
-			continue
-		}
-		read, err := apply.ReadPackage(file)
-		if err != nil {
-			return o, usagef("--package: %w", err)
-		}
-		o.Packages = append(o.Packages, read)
-	}
-	if _, err := os.Stat(filepath.Join(f.dir, provision.FleetFile)); err != nil {
-		return o, usageError{adviceError{err, "write that file, or let 'hactl init' write it"}}
-	}
-	cfg, err := loadConfig()
-	if err != nil {
-		return o, err
-	}
-	request := fleetRequest(f.dir)
-	request.ClusterChecksKeys = true
-	o.Plan, err = provision.NewPlan(request)
-	if err != nil {
-		return o, usageError{err}
-	}
-	if !slices.ContainsFunc(o.Plan.Hosts, func(h provision.Host) bool { return !input.Loopback(h.Address) }) &&
-		len(o.Plan.Hosts) > 1 {
-		return o, usageError{
-			adviceError{
-				errors.New("all hosts are on this machine, and this command needs one machine for each"),
-				"such a fleet runs with 'hactl up --dir " + shellWord(f.dir) + "', and its logs are in " +
-					shellWord(filepath.Join(f.dir, "logs")),
-			},
-		}
-	}
-	a.contextName, err = cfg.addAdminContext(a.contextName, o.Plan)
-	if err != nil {
-		return o, err
-	}
-	o.Write = func() error {
-		if err := o.Plan.Write(); err != nil {
-			return err
-		}
-		return cfg.save()
-	}
-	o.TLS = func() (*tls.Config, error) { return a.target.over(cfg.Contexts[a.contextName]).tlsConfig() }
-	o.DescribeRollout = describe.RolloutProgress
-	o.Progress = func(line string) { a.notef("%s", line) }
-	machine, _ := os.Hostname() // both only tell others whom to ask
-	account, _ := user.Current()
-	o.Operator = cmp.Or(account, &user.User{Username: "someone"}).Username + "@" + machine
-	if terminal := a.terminal(); terminal != nil {
-		o.Password = func(host string) (string, error) {
-			_, _ = fmt.Fprintf(a.err, "sudo password on %s: ", host)
-			defer a.notef("")
-			password, err := term.ReadPassword(int(terminal.Fd()))
-			return string(password), err
-		}
-	}
-	return o, nil
-}
-
 func (a *app) apply(ctx context.Context, f applyFlags) error {
-	o, err := a.applyOptions(f)
+	o, err := a.applyOptions(ctx, f, apply.ToApply)
 	if err != nil {
 		return err
 	}

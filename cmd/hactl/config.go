@@ -183,7 +183,7 @@ func (c config) save() error {
 }
 
 // resolveTarget decides where to connect to: --endpoints, then --context, then
-// HACTL_ENDPOINTS, then the current context, then this machine. The current context says nothing of
+// HACTL_ENDPOINTS, then the current context, then the node on this machine. The current context says nothing of
 // how to reach other endpoints than its own: they may be those of another cluster.
 func (a *app) resolveTarget() (target, error) {
 	t := a.target
@@ -212,6 +212,12 @@ func (a *app) resolveTarget() (target, error) {
 		return target{}, adviceError{
 			fmt.Errorf("%w: context %q has no endpoints", hastate.ErrInvalid, name),
 			"add them: hactl context set " + name + " --endpoints ...",
+		}
+	}
+	if len(t.Endpoints) == 0 && !t.usesTLS() && !t.Plaintext {
+		t, err = t.ofThisHost(hostConfigDir)
+		if err != nil {
+			return target{}, err
 		}
 	}
 	if len(t.Endpoints) == 0 {

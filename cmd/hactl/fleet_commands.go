@@ -4,7 +4,6 @@ package main
 
 import (
 	"fmt"
-	"path/filepath"
 
 	"github.com/spf13/cobra"
 
@@ -25,7 +24,7 @@ not come back, the others are left running. The model's version stays the same.`
 		Args:              exactly(1),
 		ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			o, err := a.fleetOptions(f)
+			o, err := a.fleetOptions(cmd.Context(), f, apply.ToRead)
 			if err != nil {
 				return err
 			}
@@ -56,7 +55,7 @@ func (a *app) logsCmd() *cobra.Command {
 			if query.Lines < 0 {
 				return usagef("--lines %d is negative", query.Lines)
 			}
-			o, err := a.fleetOptions(f)
+			o, err := a.fleetOptions(cmd.Context(), f, apply.ToReadLogs)
 			if err != nil {
 				return err
 			}
@@ -82,7 +81,7 @@ backups and DIR stay, and 'hactl apply' can start a new cluster from DIR.`,
 		Example: "  hactl snapshot save state.hasnap && hactl reset --dir prod",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			o, err := a.applyOptions(f)
+			o, err := a.applyOptions(cmd.Context(), f, apply.ToRead)
 			if err != nil {
 				return err
 			}
@@ -100,18 +99,4 @@ backups and DIR stay, and 'hactl apply' can start a new cluster from DIR.`,
 	cmd.Flags().BoolVar(&f.yes, "yes", false, "do not prompt for confirmation")
 	cmd.Flags().BoolVar(&f.Force, "force", false, "leave unreachable hosts as they are")
 	return cmd
-}
-
-// fleetOptions is applyOptions, by default for the directory that has the context's CA.
-func (a *app) fleetOptions(f applyFlags) (apply.Options, error) {
-	if f.dir == "" {
-		t, err := a.resolveTarget()
-		if err != nil {
-			return apply.Options{}, err
-		}
-		if t.TLSCA != "" {
-			f.dir = filepath.Dir(t.TLSCA)
-		}
-	}
-	return a.applyOptions(f)
 }

@@ -118,6 +118,10 @@ func (a *app) initCluster(r provision.Request, dryRun bool) error {
 	for _, warning := range plan.Warnings {
 		a.notef("warning: %s", warning)
 	}
+	if plan.DerivesTrust() {
+		a.notef("warning: this fleet has had several CAs: use 'hactl apply', which has all hosts trust " +
+			"a new certificate before one uses it; an install by hand does not")
+	}
 	for _, group := range plan.ChangedVersions() {
 		a.notef("warning: the model %s has a new version: use 'hactl apply', which rolls it out with a canary; "+
 			"an install by hand does not", group)

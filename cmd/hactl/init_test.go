@@ -105,6 +105,7 @@ func TestInit_Again(t *testing.T) {
 	runInit(t, exitOK, "--dir prod --hosts c.test")
 	out, files := runInit(t, exitOK, "--dir prod --hosts b.test --replace b.test")
 	listsHosts := map[string]bool{
+		"prod/.gitignore":              true,
 		"prod/fleet.yaml":              true,
 		"prod/init.yaml":               true,
 		"prod/prometheus-targets.yaml": true,

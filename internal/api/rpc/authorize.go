@@ -167,6 +167,11 @@ func Forwarded(ctx context.Context) bool {
 
 // audit reports a refused call, or a finished call of an audited method, to Config.Audit.
 func (s *Server) audit(ctx context.Context, m *Method, req proto.Message, err error) {
+	if announcesApply(req) {
+		audited := *m
+		audited.Audited = true
+		m = &audited
+	}
 	if s.cfg.Audit == nil || status.Code(err) != codes.PermissionDenied && (!m.Audited || Forwarded(ctx)) {
 		return
 	}
@@ -174,4 +179,11 @@ func (s *Server) audit(ctx context.Context, m *Method, req proto.Message, err er
 		req = nil // it may hold a session value
 	}
 	s.cfg.Audit(ctx, m, CallerOf(ctx).Principal(), remoteAddress(ctx), req, err)
+}
+
+// announcesApply reports whether a request is the write with which "hactl apply" enters itself into
+// the audit trail. Its other work is done over ssh, where no node sees it.
+func announcesApply(req proto.Message) bool {
+	put, _ := req.(*pb.PutRequest)
+	return put.GetSession().GetGroup() == auth.FleetGroup && strings.HasPrefix(put.GetSession().GetId(), auth.ApplyPrefix)
 }

@@ -7,6 +7,7 @@ import (
 	"crypto/tls"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/hastate/hastate/internal/cluster/provision"
 	"github.com/hastate/hastate/internal/cluster/revision"
@@ -20,6 +21,8 @@ const maxConnections = 8
 // Options configure one run.
 type Options struct {
 	Plan *provision.Plan
+	// Copy is the result of Fetch. If it is nil, the hosts get no copy of the directory.
+	Copy *Copy
 	// Write writes Plan to the directory.
 	Write func() error
 	// TLS returns the admin's TLS settings. For a new directory, it is called after Write.
@@ -86,6 +89,10 @@ type Run struct {
 	cancel context.CancelCauseFunc
 	// written is set once the directory has been written.
 	written bool
+	// identity is the certificate for new connections. It is nil unless useTrustedIdentity has chosen one.
+	identity atomic.Pointer[tls.Certificate]
+	// undelivered has an error for each application's host that did not get its bundle.
+	undelivered []error
 
 	// mu guards status, and serializes the calls of Progress, while several hosts start at once.
 	mu sync.Mutex

@@ -69,6 +69,7 @@ func (r *Run) dial(ctx context.Context) (cluster, error) {
 	if err != nil {
 		return cluster{}, err
 	}
+	r.useTrustedIdentity(tlsConfig)
 	options := client.Options{
 		Name:        "hactl apply",
 		DialOptions: []grpc.DialOption{grpc.WithTransportCredentials(credentials.NewTLS(tlsConfig))},

@@ -9,6 +9,9 @@
 //
 // # A run
 //
+// [Fetch] first brings the directory up to date from the sealed copy that the hosts keep (fetch.go,
+// copy.go), and refuses a fleet file that would undo another operator's change (fleet_history.go).
+//
 // [Inspect] returns a [Run] with a list of [Step] values, and changes nothing:
 //
 //  1. It reads each host's installed files, version and units over ssh (inspect.go, host.go).
@@ -17,12 +20,13 @@
 //     name (identity.go), and whatever would certainly fail on a host (preflight.go).
 //  4. It derives the steps, and orders them so that the models stay available (plan.go). Those for
 //     hosts and models that have left the file are in removal.go, and those for model versions in
-//     versions.go.
+//     versions.go. A change of CA is in trust.go, and the applications' bundles in app_gates.go.
 //
 // The caller shows the steps to the operator, and calls [Run.Do] (run.go):
 //
 //  1. It takes the lock in the cluster, which keeps other operators out (lock.go).
-//  2. It records the removed client keys, writes the directory, and records the new revision.
+//  2. It records the removed client keys, writes the directory, gives the hosts its copy, and
+//     records the new revision.
 //  3. It runs the steps in order. Before a step interrupts a host, it waits until the quorum and
 //     the models can do without that host (availability.go).
 //  4. It checks that every model serves what the file says (serving.go).

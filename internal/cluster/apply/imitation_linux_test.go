@@ -92,6 +92,10 @@ type machine struct {
 	// facts are further lines of inspectScript, and failing those of checkScript.
 	facts   string
 	failing string
+	// parts are those of the directory's sealed copies, by ID.
+	parts map[string]string
+	// bundle is that of an application gate.
+	bundle provision.Files
 }
 
 type runningNode struct {
@@ -177,6 +181,8 @@ func (s *site) run(ctx context.Context, address string, program []string, stdin 
 	case program[2] == checkScript:
 		_, err = io.WriteString(stdout, m.failing)
 		return err
+	case program[0] == "sh":
+		return m.runTeamScript(program[2], program[4:], stdin, stdout)
 	}
 
 	done := make(chan error, 1)
@@ -229,6 +235,10 @@ func (m *machine) change(script string, args []string, stdin []byte) error {
 		if err := m.install(files); err != nil {
 			return errors.Join(err, m.install(previous))
 		}
+	case trustScript:
+		return m.replaceTrust(stdin)
+	case reloadScript:
+		return m.install(m.files)
 	case restartScript:
 		dir := strings.TrimPrefix(args[0], "hanode@")
 		m.stop(dir)
@@ -299,7 +309,7 @@ func (m *machine) install(files provision.Files) error {
 }
 
 func (m *machine) leave(id string) {
-	r := &Run{Options: Options{TLS: m.adminTLS, Progress: ignore, standIn: m.run}}
+	r := &Run{Options: Options{Plan: &provision.Plan{}, TLS: m.adminTLS, Progress: ignore, standIn: m.run}}
 	r.hosts = []*host{{Host: provision.Host{Address: "10.0.0.3"}}}
 	ctx := context.Background()
 	defer r.Close(ctx)

@@ -73,11 +73,11 @@ func (r *Run) listHosts() error {
 		if err != nil {
 			return err
 		}
-		r.hosts = append(r.hosts, &host{Host: h, shell: shell{address: h.Address, standIn: r.standIn}, wanted: wanted})
+		r.hosts = append(r.hosts, &host{Host: h, shell: r.shellFor(h.Address), wanted: wanted})
 	}
 	for _, h := range r.Plan.AllSteps().Leaving {
 		if r.host(h.ID) == nil {
-			r.leaving = append(r.leaving, &host{Host: h.Host, shell: shell{address: h.Address, standIn: r.standIn}})
+			r.leaving = append(r.leaving, &host{Host: h.Host, shell: r.shellFor(h.Address)})
 		}
 	}
 	return nil
@@ -93,7 +93,7 @@ func (r *Run) inspectHosts(ctx context.Context) error {
 	lastPassword := ""
 	var errs []error
 	for _, h := range r.allHosts() {
-		if err := r.inspectWithPrompts(ctx, h, &lastPassword); err != nil {
+		if err := r.retryWithPrompts(h, &lastPassword, func() { h.inspect(ctx) }); err != nil {
 			return err
 		}
 		failedOnHost := h.inspectErr != nil && exitCode(h.inspectErr) != exitSSH
@@ -111,10 +111,10 @@ func (r *Run) inspectHosts(ctx context.Context) error {
 	}
 }
 
-// inspectWithPrompts repeats an inspection that failed for lack of the operator's input. It lets
+// retryWithPrompts repeats an inspection that failed for lack of the operator's input. It lets
 // ssh prompt, and asks for the sudo password. lastPassword is the password that was entered last,
 // or "". It is tried first, and replaced by each new one.
-func (r *Run) inspectWithPrompts(ctx context.Context, h *host, lastPassword *string) (err error) {
+func (r *Run) retryWithPrompts(h *host, lastPassword *string, inspect func()) (err error) {
 	if r.Password == nil {
 		return nil // there is no terminal
 	}
@@ -123,7 +123,7 @@ func (r *Run) inspectWithPrompts(ctx context.Context, h *host, lastPassword *str
 	loginFailed := exitCode(h.inspectErr) == exitSSH && !strings.Contains(h.inspectErr.Error(), "connect to host")
 	if loginFailed {
 		h.prompts = true
-		h.inspect(ctx)
+		inspect()
 	}
 
 	for try := range passwordTries {
@@ -138,7 +138,7 @@ func (r *Run) inspectWithPrompts(ctx context.Context, h *host, lastPassword *str
 			}
 		}
 		h.password = *lastPassword
-		h.inspect(ctx)
+		inspect()
 	}
 	return nil
 }
@@ -146,15 +146,12 @@ func (r *Run) inspectWithPrompts(ctx context.Context, h *host, lastPassword *str
 // checkCAs keeps the run from changing a host that belongs to another cluster.
 func (r *Run) checkCAs() error {
 	ca, _ := os.ReadFile(r.Plan.Path("ca.pem")) // a new directory has none
+	ca = append(ca, r.Plan.TrustInUse().PEM()...)
 	for _, h := range r.hosts {
 		// The CA may be at the top of the directory, or in this host's subdirectory.
 		knownCAs := string(ca) + h.wanted["ca.pem"]
 		if h.isInstalled() && !h.trusts(knownCAs) {
-			return Error{
-				Cause: fmt.Errorf("%s belongs to a cluster with another CA than this directory's", h.Address),
-				Advice: "nothing was done: use that cluster's directory, with which 'hactl reset' can also end it; " +
-					"if it is lost, see 'If the directory is lost' in docs/production.md",
-			}
+			return errAnotherFleet(h.Address)
 		}
 	}
 	// A leaving host with another CA already has a new use. Treat it as empty, to leave it alone.
@@ -252,7 +249,7 @@ func (r *Run) checkHistory() (err error) {
 		revisions = append(revisions, h.revision())
 		places = append(places, h.Address)
 	}
-	sameFiles := maps.Equal(revision.Newest(revisions...).Hosts, r.Revision.Hosts)
+	sameFiles := maps.Equal(revision.Newest(revisions...).Hosts, r.Revision.Hosts) || r.Plan.MatchesRebuiltHosts()
 
 	for i, found := range revisions {
 		hasNoRevision := found.Number == 0
@@ -280,7 +277,7 @@ func divergedError(missing revision.Revision, place string) error {
 	return Error{
 		Cause: fmt.Errorf("this directory is older than the fleet, or has diverged: it lacks revision %d of %s%s",
 			missing.Number, place, origin),
-		Advice: "nothing was done: get the directory that was applied last, and make your change there; " +
+		Advice: "nothing was done: get the fleet.yaml that was applied last, make your change there, and apply again; " +
 			"to undo the other changes, add --overwrite",
 	}
 }

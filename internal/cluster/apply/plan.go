@@ -15,7 +15,7 @@ import (
 // Step is one item of the plan.
 type Step struct {
 	// Action is write, record, clear, start, upgrade, rollout, install, promote, demote, remove,
-	// revoke or delete.
+	// revoke, delete, share, trust, distrust or deliver.
 	Action string `json:"action"`
 	// Target is a host's address, a group, the directory or "cluster".
 	Target  string             `json:"target"`
@@ -25,27 +25,34 @@ type Step struct {
 
 	// host is the host that a start, an upgrade or an install changes. It is nil for other actions.
 	host *host
-	// do carries the step out. It is nil for write and record, which Run.begin does.
+	// do carries the step out. It is nil for write, share and record, which Run.begin does.
 	do func(context.Context) error
 }
 
 // changesHost reports whether the step is a start, an upgrade or an install.
 func (s Step) changesHost() bool { return s.host != nil }
 
+// needsNoCluster reports whether the step prepares the hosts, so that it may precede the cluster.
+func (s Step) needsNoCluster() bool { return s.Action == actionClear || s.Action == actionTrust }
+
 // The values of Step.Action.
 const (
-	actionWrite   = "write"
-	actionRecord  = "record"
-	actionStart   = "start"
-	actionUpgrade = "upgrade"
-	actionInstall = "install"
-	actionPromote = "promote"
-	actionDemote  = "demote"
-	actionClear   = "clear"
-	actionRollout = "rollout"
-	actionRemove  = "remove"
-	actionRevoke  = "revoke"
-	actionDelete  = "delete"
+	actionWrite    = "write"
+	actionRecord   = "record"
+	actionStart    = "start"
+	actionUpgrade  = "upgrade"
+	actionInstall  = "install"
+	actionPromote  = "promote"
+	actionDemote   = "demote"
+	actionClear    = "clear"
+	actionRollout  = "rollout"
+	actionRemove   = "remove"
+	actionRevoke   = "revoke"
+	actionDelete   = "delete"
+	actionShare    = "share"
+	actionTrust    = "trust"
+	actionDistrust = "distrust"
+	actionDeliver  = "deliver"
 )
 
 // planSteps sets r.Steps. Lost hosts are removed first and new ones started next, which restores
@@ -63,10 +70,13 @@ func (r *Run) planSteps(ctx context.Context) error {
 	}
 	first, firstErr := r.firstSteps(ctx)
 	cleanup, cleanupErr := r.cleanupSteps(ctx)
+	bundles, bundlesErr := r.bundleSteps(ctx)
+	trust, distrust := r.trustSteps()
 	r.Steps = slices.Concat(
-		first, r.clearSteps(), lost, starts, upgrades, rollouts, r.installSteps(), r.voteSteps(), leaving, cleanup,
+		first, trust, r.clearSteps(), lost, starts, upgrades, rollouts, r.installSteps(), r.voteSteps(), leaving,
+		bundles, cleanup, distrust,
 	)
-	return errors.Join(firstErr, cleanupErr)
+	return errors.Join(firstErr, cleanupErr, bundlesErr)
 }
 
 // firstSteps describes what Do does before it changes a host: it writes the directory, and records
@@ -75,6 +85,11 @@ func (r *Run) firstSteps(ctx context.Context) (steps []Step, err error) {
 	if len(r.Plan.Changes) > 0 {
 		steps = append(steps, r.writeStep())
 	}
+	share, err := r.shareSteps()
+	if err != nil {
+		return nil, err
+	}
+	steps = append(steps, share...)
 
 	summary := fmt.Sprintf("record revision %d", r.Revision.Number)
 	keysDiffer := false
@@ -280,5 +295,5 @@ func (r *Run) install(ctx context.Context, h *host) error {
 	}
 	// A first install is not forced, so that it refuses to replace what was set up by hand.
 	force := h.isInstalled() || r.Force
-	return h.change(ctx, r.report, installScript, archive(files), fmt.Sprint("--force=", force))
+	return h.change(ctx, r.report, installScript, archive(r.withTrustInUse(files)), fmt.Sprint("--force=", force))
 }

@@ -57,12 +57,15 @@ func (r *Run) Do(ctx context.Context) (problems []string, err error) {
 	// The steps are done, so they are confirmed even if the run has been canceled since.
 	canceled := context.Cause(ctx)
 	confirmErr := r.Plan.Confirm()
+	if canceled == nil && confirmErr == nil {
+		confirmErr = r.share(ctx)
+	}
 	servingErr := r.awaitServing(ctx, slices.Sorted(maps.Keys(r.Plan.Models))...)
-	return r.status.GetProblems(), cmp.Or(canceled, confirmErr, servingErr)
+	return r.status.GetProblems(), cmp.Or(canceled, confirmErr, servingErr, r.deliveryError())
 }
 
 // begin does what precedes the changes to the hosts. It takes the lock, records the client keys,
-// writes the directory, and records the revision.
+// writes the directory, gives the hosts its copy, and records the revision.
 func (r *Run) begin(ctx context.Context) (err error) {
 	if err := r.takeLock(ctx); err != nil {
 		return err
@@ -80,6 +83,10 @@ func (r *Run) begin(ctx context.Context) (err error) {
 		}
 	}
 
+	if err := r.checkCopyUnchanged(ctx); err != nil {
+		return err
+	}
+
 	if err := r.recordKeys(ctx); err != nil {
 		return err
 	}
@@ -87,7 +94,18 @@ func (r *Run) begin(ctx context.Context) (err error) {
 	if err := r.writeDirectory(); err != nil {
 		return err
 	}
-	return r.recordRevision(ctx)
+	if err := r.share(ctx); err != nil {
+		return err
+	}
+	if err := r.recordRevision(ctx); err != nil {
+		return err
+	}
+	// The audit trail must have the operator's name, so it waits until the hosts trust that.
+	awaitsTrust := func(step Step) bool { return step.Action == actionTrust && !step.Done }
+	if !slices.ContainsFunc(r.Steps, awaitsTrust) {
+		r.audit(ctx)
+	}
+	return nil
 }
 
 func (r *Run) takeLock(ctx context.Context) (err error) {
@@ -105,7 +123,7 @@ func (r *Run) beginWithoutCluster(ctx context.Context) error {
 		return err
 	}
 	for i := range r.Steps {
-		if r.Steps[i].Action != actionClear {
+		if !r.Steps[i].needsNoCluster() {
 			continue
 		}
 		if err := r.doStep(ctx, &r.Steps[i]); err != nil {
@@ -228,7 +246,7 @@ func (r *Run) doSteps(ctx context.Context) error {
 		switch {
 		case step.Action == actionStart:
 			err = r.startHosts(ctx) // the first start step does all of them
-		case step.do != nil && !step.Done: // write and record have no do, because begin does them
+		case step.do != nil && !step.Done: // write, share and record have no do, because begin does them
 			err = r.doStep(ctx, step)
 		}
 		if err != nil {
@@ -291,7 +309,7 @@ func (r *Run) tryStep(ctx context.Context, step *Step) (err error) {
 	switch {
 	case r.lock != nil:
 		err = r.retryFor(ctx, settleTimeout, func() error { return r.lock.renew(ctx) })
-	case !step.changesHost() && step.Action != actionClear:
+	case !step.changesHost() && !step.needsNoCluster():
 		// Force has let the run go on without the cluster and its lock, but this step needs them.
 		err = r.connectAndBegin(ctx)
 	}

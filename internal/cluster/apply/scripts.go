@@ -35,6 +35,12 @@ var (
 	removeScript      = readScripts("common.sh", "remove.sh", "set-aside.sh")
 	setAsideScript    = readScripts("common.sh", "set-aside.sh")
 	resetScript       = readScripts("common.sh", "reset.sh")
+	copyReadScript    = readScripts("common.sh", "copy-read.sh")
+	copyStoreScript   = readScripts("common.sh", "copy-store.sh")
+	copyPruneScript   = readScripts("common.sh", "copy-prune.sh")
+	trustScript       = readScripts("common.sh", "trust.sh")
+	bundleReadScript  = readScripts("bundle-read.sh")
+	bundleWriteScript = readScripts("bundle-write.sh")
 )
 
 // readScripts joins embedded files into one script.

@@ -272,7 +272,7 @@ func (c *versionChange) pin(ctx context.Context, s *changingServer, version stri
 		fmt.Errorf("it is not ready after %v", c.stepTimeout()),
 	)
 	defer cancel()
-	files := h.managedFiles().WithServerOf(s.files[version], s.Dir)
+	files := c.withTrustInUse(h.managedFiles().WithServerOf(s.files[version], s.Dir))
 	s.has = ""
 	s.pinned = true
 	c.touched = append(c.touched, h)

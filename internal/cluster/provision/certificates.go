@@ -3,9 +3,11 @@
 package provision
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"path"
 	"slices"
 	"time"
@@ -15,21 +17,37 @@ import (
 )
 
 const (
-	year = 365 * 24 * time.Hour
-	// renewBefore is how long before its expiry a run renews a certificate.
+	year       = 365 * 24 * time.Hour
+	caLifetime = 10 * year
+	// minLifetime is the least value of File.CertificateLifetime.
+	minLifetime = time.Minute
+	// renewBefore is how long before its expiry a run renews a certificate, unless that is more
+	// than half of its lifetime.
 	renewBefore = 90 * 24 * time.Hour
 )
 
-// needsRenewal reports whether a certificate expires soon. If the CA expires no later, a new
-// certificate would not last longer.
-func needsRenewal(cert, ca pki.Info) bool {
-	return time.Until(cert.Expires) < renewBefore && ca.Expires.After(cert.Expires)
+// lifetime returns how long the certificates last that a run issues.
+func (f File) lifetime() time.Duration { return cmp.Or(f.CertificateLifetime, year) }
+
+// needsRenewal reports whether a certificate expires soon, or lasts longer than FleetFile allows.
+// keyName is the key that would sign the new one. If its CA expires no later, a new certificate
+// would not last longer.
+func (p *Plan) needsRenewal(cert pki.Info, keyName string) bool {
+	left := time.Until(cert.Expires)
+	if p.CertificateLifetime > 0 && left > p.CertificateLifetime+pki.ClockSkew {
+		return true
+	}
+	return left < min(renewBefore, p.lifetime()/2) && p.caExpiry(keyName).After(cert.Expires)
 }
 
-// readCA returns the CA's certificate, or the zero value if there is none, as in the first run.
-func (p *Plan) readCA() pki.Info {
-	ca, _ := pki.Read(p.Path("ca.pem"))
-	return ca
+// caExpiry returns when the CA of a key expires, or without that key the first CA. It is zero if
+// there is none, as in the first run.
+func (p *Plan) caExpiry(keyName string) time.Time {
+	if ca, err := pki.CA(p.dir, keyName); err == nil {
+		return ca.NotAfter
+	}
+	first, _ := pki.Read(p.Path(caFile))
+	return first.Expires
 }
 
 // canIssue reports whether Write will have the CA's key. The first run creates it.
@@ -41,28 +59,31 @@ func (p *Plan) canIssue() bool {
 // operator has put a certificate with another name there, or has moved its key or the CA's away.
 func (p *Plan) planAdminCertificate() {
 	cert, err := pki.Read(p.Path("admin.pem"))
-	if err != nil || cert.Name != "admin" || !needsRenewal(cert, p.readCA()) {
+	expiresSoon := time.Until(cert.Expires) < min(renewBefore, p.lifetime()/2)
+	if err != nil || cert.Name != adminName || !expiresSoon || !p.needsRenewal(cert, pki.CAName) {
 		return
 	}
 	if !p.has("ca.key") || !p.has("admin.key") {
 		return
 	}
 	p.note("admin.pem", "renewed")
-	p.certificates = append(p.certificates, pki.Request{Name: "admin", Role: auth.Admin, ValidFor: year, Replace: true})
+	p.certificates = append(p.certificates, p.operatorRequest(adminName))
 }
 
-// planNodeCertificates plans the certificates of a host's own node and of its servers' nodes.
+// planNodeCertificates plans the certificates of a host's nodes, and of its stateful servers.
 func (p *Plan) planNodeCertificates(host *placedHost) error {
-	ca := p.readCA()
-	if err := p.planNodeCertificate(host, host.ID, host.ID, ca); err != nil {
+	if err := p.planNodeCertificate(host, host.ID, host.ID); err != nil {
 		return err
 	}
 	for _, s := range host.servers {
 		if s.runsInHostNode() {
 			continue
 		}
-		if err := p.planNodeCertificate(host, host.nodeID(s.Name), path.Join(host.ID, s.Name), ca); err != nil {
+		if err := p.planNodeCertificate(host, host.nodeID(s.Name), path.Join(host.ID, s.Name)); err != nil {
 			return err
+		}
+		if s.wantsCertificate {
+			p.planServerCertificate(host, s)
 		}
 	}
 	return nil
@@ -70,7 +91,7 @@ func (p *Plan) planNodeCertificates(host *placedHost) error {
 
 // planNodeCertificate plans a certificate for the node whose files are in nodeDir, if the one there
 // is missing, lacks the virtual address, or expires soon.
-func (p *Plan) planNodeCertificate(host *placedHost, nodeID, nodeDir string, ca pki.Info) error {
+func (p *Plan) planNodeCertificate(host *placedHost, nodeID, nodeDir string) error {
 	certFile := path.Join(nodeDir, nodeID+".pem")
 	old, err := pki.Read(p.Path(certFile))
 	// The certificate of a replaced host moves away with its directory, so it counts as missing.
@@ -88,7 +109,7 @@ func (p *Plan) planNodeCertificate(host *placedHost, nodeID, nodeDir string, ca 
 		addresses = append(addresses, vip)
 		lacksVIP = !missing && !slices.Contains(old.Hosts, vip)
 	}
-	if !missing && !lacksVIP && !needsRenewal(old, ca) {
+	if !missing && !lacksVIP && !p.needsRenewal(old, p.nodeCA()) {
 		return nil
 	}
 
@@ -110,9 +131,21 @@ func (p *Plan) planNodeCertificate(host *placedHost, nodeID, nodeDir string, ca 
 		Name:     nodeID,
 		Role:     auth.Node,
 		Hosts:    addresses,
-		ValidFor: year,
+		ValidFor: p.lifetime(),
+		KeyName:  p.nodeCA(),
 		OutDir:   p.Path(nodeDir),
 		Replace:  true,
 	})
 	return nil
+}
+
+// nodeCertificates returns the paths of the certificates of a host's nodes, in a fixed order.
+func (r hostRecord) nodeCertificates() []string {
+	names := []string{path.Join(r.ID, r.ID+".pem")}
+	for _, name := range slices.Sorted(maps.Keys(r.Servers)) {
+		if r.Servers[name].hasSeparateNode() {
+			names = append(names, path.Join(r.ID, name, r.nodeID(name)+".pem"))
+		}
+	}
+	return names
 }

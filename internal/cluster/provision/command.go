@@ -34,6 +34,10 @@ func (s *server) complete(adopted bool) (err error) {
 		return err
 	}
 
+	if err := s.checkCertificateUse(); err != nil {
+		return err
+	}
+
 	// Later steps need to know where the operator has put placeholders.
 	asWritten := s.line()
 	slot := portsOfSlot(s.Slot)
@@ -108,7 +112,7 @@ func (s *server) refuseOrWarn(format string, args ...any) error {
 	return nil
 }
 
-// placeholders replaces the ports' placeholders and {gpu}. Without GPUs, {gpu} stays.
+// placeholders replaces the ports' placeholders, {gpu} and {certs}. Without GPUs, {gpu} stays.
 func (s *server) placeholders() *strings.Replacer {
 	slot := portsOfSlot(s.Slot)
 	return strings.NewReplacer(
@@ -116,6 +120,7 @@ func (s *server) placeholders() *strings.Replacer {
 		"{port2}", slot.second,
 		"{port3}", slot.third,
 		"{gpu}", cmp.Or(s.gpus, "{gpu}"),
+		certsPlaceholder, path.Join(installDir, s.Name),
 	)
 }
 

@@ -97,6 +97,11 @@ func (p *Plan) findLeavingHosts() {
 				leaving.Certificates = append(leaving.Certificates, filepath.Join(retiredDir, name, nodeID+".pem"))
 			}
 		}
+		for _, name := range slices.Sorted(slices.Values(host.serverCertificates())) {
+			if p.has(name) {
+				leaving.Certificates = append(leaving.Certificates, filepath.Join(retiredDir, name[len(id):]))
+			}
+		}
 		leaving.Nodes = append(leaving.Nodes, id)
 		leaving.Certificates = append(leaving.Certificates, filepath.Join(retiredDir, id+".pem"))
 		p.Leaving = append(p.Leaving, leaving)

@@ -10,6 +10,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"go.yaml.in/yaml/v3"
 
@@ -42,6 +43,10 @@ type File struct {
 	Node       block                   `yaml:"node,omitempty"`
 	PerHost    map[string]HostSettings `yaml:"per_host,omitempty"`
 	Models     map[string]Model        `yaml:"models"`
+
+	AppGates            []string      `yaml:"app_gates,flow,omitempty" input:"list"`
+	CertificateLifetime time.Duration `yaml:"certificate_lifetime,omitempty"`
+	SealSecret          secret        `yaml:"seal_secret,omitempty"`
 }
 
 // DecodeForm implements input.SeveralForms. It skips the keys that begin with x-. As in a Compose
@@ -138,6 +143,15 @@ func (f *File) check(root position) error {
 		return root.key("vip").errorf("%q is not a free IP address in the hosts' subnet, such as 10.0.0.100", f.VIP)
 	case (f.GateTLS.Cert == "") != (f.GateTLS.Key == ""):
 		return root.key("gate_tls").errorf("it needs both cert and key")
+	case root.key("certificate_lifetime").present() && f.CertificateLifetime < minLifetime:
+		return root.key("certificate_lifetime").errorf("use %v or more, such as 90d", minLifetime)
+	case f.SealSecret.Value != "":
+		return root.key("seal_secret").errorf("write {env: NAME} or {file: PATH}, so that the secret is not committed")
+	}
+	for i, text := range f.AppGates {
+		if _, err := parseAppGate(text); err != nil {
+			return root.key("app_gates").item(i).errorf("%w", err)
+		}
 	}
 
 	f.Profile = input.Keyword(f.Profile)

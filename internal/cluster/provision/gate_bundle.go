@@ -23,6 +23,7 @@ const (
 	// GateBundleURL is where that gate listens.
 	GateBundleURL    = "http://" + gateBundleListen
 	gateBundleListen = "127.0.0.1:7080"
+	gateBundleCert   = "gate.pem"
 )
 
 const gateBundleConfig = `# Written by "hactl init". Copy this directory to an application's host, and run "hanode gate DIRECTORY" there.
@@ -61,10 +62,20 @@ func (p *Plan) planGateCertificate() {
 		p.note(GateBundleDir, "written, with a new certificate")
 		return
 	}
-	cert, err := pki.Read(p.Path(GateBundleDir, "gate.pem"))
-	if err == nil && needsRenewal(cert, p.readCA()) {
-		p.retire(GateBundleDir, "renewed, so copy it to the applications' hosts again")
+	cert, err := pki.Read(p.Path(GateBundleDir, gateBundleCert))
+	if err == nil && p.needsRenewal(cert, pki.CAName) {
+		p.retire(GateBundleDir, "renewed"+p.adviceToCopyBundle())
+		return
 	}
+	p.planCopyOfCA(path.Join(GateBundleDir, caFile), "replaced"+p.adviceToCopyBundle())
+}
+
+// adviceToCopyBundle ends the description of a change in the bundle, unless a run delivers it.
+func (p *Plan) adviceToCopyBundle() string {
+	if len(p.AppGates) > 0 {
+		return ""
+	}
+	return ", so copy it to the applications' hosts again, or list them under app_gates"
 }
 
 // planGateMembers keeps the members of an existing bundle current.
@@ -112,7 +123,7 @@ func (p *Plan) writeGateBundle() error {
 	}
 	defer func() { _ = os.RemoveAll(draft) }()
 
-	request := pki.Request{Name: "gate", Role: auth.Gate, ValidFor: year, OutDir: draft}
+	request := pki.Request{Name: "gate", Role: auth.Gate, ValidFor: p.lifetime(), OutDir: draft}
 	if _, err := pki.Issue(p.dir, request); err != nil {
 		return err
 	}

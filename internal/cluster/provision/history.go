@@ -125,6 +125,9 @@ func (p *Plan) LastOrder() []Host {
 func (p *Plan) Confirm() error {
 	p.next.Unconfirmed = unconfirmed{}
 	p.next.Formed = true
+	if err := p.confirmTrust(); err != nil {
+		return err
+	}
 	return p.writeState()
 }
 

@@ -38,6 +38,7 @@ var dnsName = regexp.MustCompile(`^([a-z0-9][a-z0-9_-]*\.)*([0-9][0-9_-]*)?[a-z]
 // reservedNames have another meaning in the directory or in a certificate.
 var reservedNames = []string{
 	pki.CAName, auth.ClusterDNSName, replacedDir, IdentityFile, credentialsFile, stateFile, FleetFile, GateBundleDir,
+	SyncFile, formerCAKey,
 }
 
 // parseHost accepts an IP address or a DNS name, and gives it one spelling.

@@ -3,6 +3,7 @@
 package provision
 
 import (
+	"cmp"
 	"errors"
 	"io/fs"
 	"maps"
@@ -106,10 +107,14 @@ func (p *Plan) previewWrite(host Host, files Files) {
 	}
 	hostDir := p.Path(host.ID) + string(filepath.Separator)
 	for _, request := range p.certificates {
-		if name, ok := strings.CutPrefix(filepath.Join(request.OutDir, request.Name), hostDir); ok {
+		issued := filepath.Join(request.OutDir, cmp.Or(request.FileName, request.Name))
+		if name, ok := strings.CutPrefix(issued, hostDir); ok {
 			files[filepath.ToSlash(name)+".pem"] = notIssued
 			files[filepath.ToSlash(name)+".key"] = notIssued
 		}
+	}
+	if p.DerivesTrust() {
+		files[caFile] = p.previewTrust()
 	}
 }
 

@@ -61,6 +61,8 @@ type Request struct {
 	CheckNode func(config []byte) error
 	// ClusterChecksKeys is set if the caller asks the cluster whether a key was removed earlier.
 	ClusterChecksKeys bool
+	// Operator is the name in the admin's certificate of a new directory. The default is "admin".
+	Operator string
 
 	// refound is set by Plan.Refound.
 	refound bool
@@ -142,6 +144,7 @@ func NewPlan(request Request) (*Plan, error) {
 		KeyFiles:  map[string]string{},
 		History:   p.before.History,
 		Formed:    p.before.Formed,
+		Trust:     p.before.Trust,
 	}
 	if err := p.render(p.layout, KeepalivedFile+".tmpl"); err != nil {
 		return nil, err

@@ -53,6 +53,8 @@ type server struct {
 	container *container.Run
 	// port is that of Target.
 	port int
+	// wantsCertificate is set if the command or a variable has certsPlaceholder.
+	wantsCertificate bool
 	// addedFlags are the words that were appended to the command.
 	addedFlags []string
 	// completionWarnings are the warnings about the command that complete has found.

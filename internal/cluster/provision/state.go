@@ -41,6 +41,10 @@ type state struct {
 	Formed bool `yaml:"formed,omitempty"`
 	// RemovedKeys has the hashes of the keys whose files are no longer listed.
 	RemovedKeys []string `yaml:"removed_keys,omitempty"`
+	// Trust is empty while the fleet has had only one CA.
+	Trust trustRecord `yaml:"trust,omitempty"`
+	// Rebuilt is set if the state comes from the hosts' installed files, until a run replaces it.
+	Rebuilt bool `yaml:"rebuilt,omitempty"`
 
 	// refounds is set if the hosts are to form a new cluster. It is not stored.
 	refounds bool

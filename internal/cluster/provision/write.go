@@ -9,12 +9,14 @@ import (
 	"slices"
 
 	"github.com/hastate/hastate/internal/base/fsutil"
-	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/security/pki"
 )
 
 // Write carries the plan out. It writes the state last, so an interrupted run can be repeated.
 func (p *Plan) Write() error {
+	if err := p.ignoreInGit(nil); err != nil {
+		return err
+	}
 	// Only the first run creates the CA, so the operator may move its key away.
 	if p.before.isEmpty() {
 		if err := p.createCA(); err != nil {
@@ -34,7 +36,10 @@ func (p *Plan) Write() error {
 			return err
 		}
 	}
-	if err := p.copyCAToHosts(); err != nil {
+	if err := p.writeTrust(); err != nil {
+		return err
+	}
+	if err := p.copyCAToServers(); err != nil {
 		return err
 	}
 	if err := p.writeGateBundle(); err != nil {
@@ -47,14 +52,14 @@ func (p *Plan) Write() error {
 // createCA creates the CA and the admin's certificate, unless they exist.
 func (p *Plan) createCA() error {
 	if !p.has("ca.pem") {
-		if _, err := pki.Init(p.dir, 10*year); err != nil {
+		if _, err := pki.Init(p.dir, caLifetime); err != nil {
 			return err
 		}
 	}
 	if p.has("admin.pem") {
 		return nil
 	}
-	_, err := pki.Issue(p.dir, pki.Request{Name: "admin", Role: auth.Admin, ValidFor: year})
+	_, err := pki.Issue(p.dir, p.operatorRequest(p.request.Operator))
 	return err
 }
 
@@ -88,18 +93,23 @@ func (p *Plan) writeOrder() []string {
 // copyCAToHosts copies the CA's certificate into each host's directory that has none.
 func (p *Plan) copyCAToHosts() error {
 	for _, host := range p.Hosts {
-		if p.has(host.ID, "ca.pem") {
-			continue
-		}
-		ca, err := os.ReadFile(p.Path("ca.pem"))
-		if err != nil {
-			return err
-		}
-		if err := p.write(filepath.Join(host.ID, "ca.pem"), ca); err != nil {
+		if err := p.copyCATo(host.ID); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// copyCATo copies the CA's certificate into a subdirectory, unless that has one.
+func (p *Plan) copyCATo(dir string) error {
+	if p.has(dir, caFile) {
+		return nil
+	}
+	ca, err := os.ReadFile(p.Path(caFile))
+	if err != nil {
+		return err
+	}
+	return p.write(filepath.Join(dir, caFile), ca)
 }
 
 // write replaces one file in the directory, and creates its parent directories.

@@ -131,6 +131,9 @@ const StoredResponses = "gate-responses"
 // keys.
 const FleetGroup = "hastate-fleet"
 
+// ApplyPrefix begins the ID of a session in FleetGroup whose write goes into the audit trail.
+const ApplyPrefix = "apply/"
+
 // InGroup reports whether the principal's group limit, if it has one, includes group. An App may
 // use StoredResponses and FleetGroup only if its certificate names them.
 func (p Principal) InGroup(group string) bool {

@@ -109,15 +109,15 @@ func readCertificates(path string) ([]*x509.Certificate, error) {
 	return certs, nil
 }
 
-// loadCA returns the certificate in ca.pem that ca.key belongs to. During a rotation the file has
+// loadCA returns the certificate in ca.pem that a key belongs to. During a rotation the file has
 // several.
-func loadCA(dir string) (*x509.Certificate, crypto.PrivateKey, error) {
+func loadCA(dir, keyName string) (*x509.Certificate, crypto.PrivateKey, error) {
 	path := certPath(dir, CAName)
 	certs, err := readCertificates(path)
 	if err != nil {
 		return nil, nil, err
 	}
-	key, err := input.ReadPEM(keyPath(dir, CAName))
+	key, err := input.ReadPEM(keyPath(dir, keyName))
 	if err != nil {
 		return nil, nil, err
 	}
@@ -125,7 +125,7 @@ func loadCA(dir string) (*x509.Certificate, crypto.PrivateKey, error) {
 		pair, pairErr := input.KeyPair(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Raw}), key)
 		switch {
 		case pairErr != nil:
-			err = fmt.Errorf("%s is not a usable key for %s: %w", keyPath(dir, CAName), path, pairErr)
+			err = fmt.Errorf("%s is not a usable key for %s: %w", keyPath(dir, keyName), path, pairErr)
 		case !c.IsCA:
 			return nil, nil, fmt.Errorf("%s is not a CA certificate", path)
 		case time.Now().After(c.NotAfter):

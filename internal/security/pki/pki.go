@@ -50,6 +50,10 @@ type Request struct {
 	Replace bool
 	// OutDir receives the files instead of the CA's directory.
 	OutDir string
+	// FileName is the name of the files without their extension. The default is Name.
+	FileName string
+	// KeyName is the name of the CA's key without its extension. The default is CAName.
+	KeyName string
 }
 
 // Init creates a CA in dir. It never overwrites one.
@@ -77,20 +81,21 @@ func Issue(dir string, r Request) (Info, error) {
 	if err != nil {
 		return Info{}, err
 	}
-	ca, caKey, err := loadCA(dir)
+	ca, caKey, err := loadCA(dir, cmp.Or(r.KeyName, CAName))
 	if err != nil {
 		return Info{}, err
 	}
 	dir = cmp.Or(r.OutDir, dir)
+	name := cmp.Or(r.FileName, r.Name)
 	if !r.Replace {
-		if err := checkAbsent(dir, r.Name); err != nil {
+		if err := checkAbsent(dir, name); err != nil {
 			return Info{}, err
 		}
 	}
 	if template.NotAfter.After(ca.NotAfter) {
 		template.NotAfter = ca.NotAfter
 	}
-	return create(dir, r.Name, template, ca, caKey)
+	return create(dir, name, template, ca, caKey)
 }
 
 func (r Request) check() error {

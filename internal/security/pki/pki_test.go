@@ -111,7 +111,7 @@ func TestIssue_FindsItsCAInABundle(t *testing.T) {
 
 func TestRead_TellsAuthoritiesFromClientsWithTheCAFlag(t *testing.T) {
 	dir := newCA(t)
-	ca, key, err := loadCA(dir)
+	ca, key, err := loadCA(dir, CAName)
 	if err != nil {
 		t.Fatal(err)
 	}

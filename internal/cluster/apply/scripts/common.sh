@@ -16,6 +16,8 @@ ROLLBACK_FILE=/run/hanode-rollback.json
 PACKAGE_NOTE=/var/cache/hastate-package
 # This has that package, and during a change also what is needed to undo the change.
 PACKAGE_DIR=/var/cache/hastate-packages
+# This has the host's part of the sealed copy of the fleet's directory. Only root can read it.
+COPY_DIR=/var/lib/hastate-fleet
 BIN_DIR=/usr/bin
 # These are stagingDir and hostLock in scripts.go.
 STAGING_DIR=/run/hastate-apply

@@ -5,6 +5,7 @@
 set -e
 
 create_staging_dir
+rm -rf "$COPY_DIR"
 if systemctl -q is-active hanode; then
   run_to_completion hanode install --remove "$@"
 fi

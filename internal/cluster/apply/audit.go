@@ -1,0 +1,49 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package apply
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/security/auth"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// announcementTTL is how long the session stays whose write is audited. Only the write matters.
+const announcementTTL = time.Minute
+
+// audit enters the run into the audit trail, under the name in the operator's certificate. A failure
+// is only a warning, because no change may depend on the trail.
+func (r *Run) audit(ctx context.Context) {
+	if len(r.Steps) == 0 {
+		return
+	}
+	if err := r.announce(ctx); err != nil {
+		r.report("warning: this run is not in the audit trail: " + hastate.Reason(err))
+	}
+}
+
+func (r *Run) announce(ctx context.Context) error {
+	// The run's own connections may have been opened with a borrowed certificate.
+	conn := r.cluster
+	if r.identity.Load() != nil {
+		fresh, err := r.dial(ctx)
+		if err != nil {
+			return err
+		}
+		defer func() { _ = fresh.Close() }()
+		conn = fresh
+	}
+
+	// The request is not a stream's item, so that the node's chain of checks sees it.
+	request := &pb.PutRequest{Session: &pb.Session{
+		Group: auth.FleetGroup,
+		Id:    fmt.Sprintf("%srevision-%d", auth.ApplyPrefix, r.Revision.Number),
+		TtlMs: uint64(announcementTTL.Milliseconds()),
+	}}
+	_, err := call(ctx, conn, pb.NewSessionServiceClient, pb.SessionServiceClient.Put, request)
+	return err
+}
