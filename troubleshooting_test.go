@@ -13,6 +13,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/hastate/hastate/internal/health/problem"
 )
 
 var (
@@ -33,6 +35,24 @@ func TestTroubleshootingQuotesRealMessages(t *testing.T) {
 		pattern := regexp.MustCompile(strings.ReplaceAll(regexp.QuoteMeta(quote[1]), " … ", ".+"))
 		if !slices.ContainsFunc(messages, pattern.MatchString) {
 			t.Errorf("no message has %q", quote[1])
+		}
+	}
+}
+
+func TestTroubleshootingHasEachProblemCode(t *testing.T) {
+	_, tables, _ := strings.Cut(prose(t, "docs/reference/problems.md"), "\n## ")
+	var documented []problem.Code
+	for _, cell := range codeSpan.FindAllStringSubmatch(strings.Join(firstCell.FindAllString(tables, -1), "\n"), -1) {
+		documented = append(documented, problem.Code(cell[1]))
+	}
+	for _, code := range problem.Codes() {
+		if !slices.Contains(documented, code) {
+			t.Errorf("the page has no entry for %s", code)
+		}
+	}
+	for _, code := range documented {
+		if !slices.Contains(problem.Codes(), code) {
+			t.Errorf("the page has an entry for %s, which is not a code", code)
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/grpc/credentials"
 
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/security/tlscert"
 )
@@ -75,12 +76,13 @@ func (n *Node) reloader() *tlscert.Reloader {
 	return tlscert.NewReloader(n.cfg.certificates(), n.discovery.CertificateChanged, n.log)
 }
 
-// revocationProblems has a line if this node's own certificate is revoked.
-func (n *Node) revocationProblems() []string {
+// revocationProblems has one if this node's own certificate is revoked.
+func (n *Node) revocationProblems() []problem.Problem {
 	if own := n.cfg.nodeCertificate(); own != nil && n.machine.CertificateRevoked(auth.CertID(own)) {
-		return []string{
-			"its certificate is revoked, so other nodes refuse it: " +
-				"replace its files with a new certificate, which needs neither a restart nor a quorum",
+		return []problem.Problem{
+			problem.New(problem.CertificateRevoked, problem.Subject{},
+				"its certificate is revoked, so other nodes refuse it").
+				Fix("replace its files with a new certificate, which needs neither a restart nor a quorum"),
 		}
 	}
 	return nil

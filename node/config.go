@@ -93,6 +93,8 @@ type Config struct {
 	// Problems returns the program's own problems, which status shows with the node's. It may be
 	// nil, and must not block.
 	Problems func() []string
+	// ProblemDetails is like Problems, but each has a code, evidence and advice.
+	ProblemDetails func() []*pb.Problem
 	// Logger must not wait for a reader: the end of a lease would.
 	Logger *slog.Logger
 	// Bind opens the listener named "grpc", "http", "api" or "gate". The default is a new TCP

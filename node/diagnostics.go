@@ -26,6 +26,7 @@ func (n *Node) openDiagnostics() {
 		Members: n.members.Members,
 		Status:  n.services.PassiveStatus,
 		Fetch:   n.fetchTrend,
+		Logger:  n.log,
 	}.Run)
 }
 

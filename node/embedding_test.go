@@ -27,6 +27,8 @@ func readFile(t *testing.T, path string) []byte {
 // Each field of Config is for tests only, or is set by the embedder and needs no internal type.
 func TestEmbedding_EveryField(t *testing.T) {
 	testOnly := []string{"Config.Clock", "Config.Faults"}
+	// Only hastate's own instances set this field. An embedder's leave it empty.
+	const ownOnly = "Config.Instances.Open.Watch.Code"
 	// An internal type that has an alias in this package can be named.
 	aliased := []reflect.Type{
 		reflect.TypeFor[LogStoreKind](), reflect.TypeFor[LeaseChange](), reflect.TypeFor[Instant](),
@@ -35,7 +37,8 @@ func TestEmbedding_EveryField(t *testing.T) {
 	var check func(path string, typ reflect.Type)
 	check = func(path string, typ reflect.Type) {
 		pkg := typ.PkgPath()
-		if slices.Contains(testOnly, path) || seen[typ] || pkg != "" && !strings.HasPrefix(pkg, module) {
+		isExempt := slices.Contains(testOnly, path) || path == ownOnly
+		if isExempt || seen[typ] || pkg != "" && !strings.HasPrefix(pkg, module) {
 			return
 		}
 		seen[typ] = true

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/health/usable"
 	"github.com/hastate/hastate/internal/process/proc"
 	"github.com/hastate/hastate/internal/testutil/wait"
@@ -267,7 +268,8 @@ func TestProblems_GateOfOneHost(t *testing.T) {
 		if c.instance {
 			n.cfg.Instances = []InstanceConfig{{Group: "g"}}
 		}
-		if got := n.problemOfGate(1); strings.Contains(got, "--gate-advertise") != c.wrong {
+		got := strings.Join(problem.Lines(n.gateAddressProblems(1)), "\n")
+		if strings.Contains(got, "--gate-advertise") != c.wrong {
 			t.Errorf("%+v: %q", c, got)
 		}
 	}

@@ -25,6 +25,7 @@ import (
 	"github.com/hastate/hastate/internal/consensus/propose"
 	"github.com/hastate/hastate/internal/consensus/raftnode"
 	"github.com/hastate/hastate/internal/consensus/readindex"
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/observe/probe"
 	"github.com/hastate/hastate/internal/primary/holder"
 	"github.com/hastate/hastate/internal/primary/modeldigest"
@@ -156,27 +157,29 @@ func (n *Node) openServices() error {
 	}
 	var err error
 	n.services, err = api.New(api.Config{
-		NodeID:        n.cfg.NodeID,
-		Version:       n.cfg.Version,
-		Profile:       n.cfg.Profile,
-		State:         api.Machine{Machine: n.machine},
-		Proposer:      n.proposer,
-		Reader:        n.reads,
-		Raft:          n.consensus.View(),
-		Promises:      n.promises,
-		Log:           n.dir.Log,
-		Peers:         n.transport,
-		Groups:        groups{n},
-		Membership:    n.discovery.Membership(n.members),
-		Snapshots:     archives,
-		Policy:        n.machine,
-		Greeter:       n.discovery,
-		Holders:       holders{n},
-		Clock:         n.cfg.Clock,
-		Address:       n.discovery.AddressOf,
-		InTouch:       n.inTouch,
-		Current:       n.shownNew,
-		Problems:      func() []string { return slices.Concat(space.Problems(), n.Problems()) },
+		NodeID:     n.cfg.NodeID,
+		Version:    n.cfg.Version,
+		Profile:    n.cfg.Profile,
+		State:      api.Machine{Machine: n.machine},
+		Proposer:   n.proposer,
+		Reader:     n.reads,
+		Raft:       n.consensus.View(),
+		Promises:   n.promises,
+		Log:        n.dir.Log,
+		Peers:      n.transport,
+		Groups:     groups{n},
+		Membership: n.discovery.Membership(n.members),
+		Snapshots:  archives,
+		Policy:     n.machine,
+		Greeter:    n.discovery,
+		Holders:    holders{n},
+		Clock:      n.cfg.Clock,
+		Address:    n.discovery.AddressOf,
+		InTouch:    n.inTouch,
+		Current:    n.shownNew,
+		Problems: func() []problem.Problem {
+			return append(withCode(problem.DiskLowSpace, space.Problems()...), n.problems()...)
+		},
 		OtherProfiles: n.discovery.OtherProfiles,
 		CheckRoutes:   n.routes.CheckAll,
 		Ineligible:    n.unusableStandby,

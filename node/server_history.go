@@ -11,6 +11,7 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/tasks"
 	"github.com/hastate/hastate/internal/base/timeralign"
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/health/usable"
 	"github.com/hastate/hastate/internal/observe/describe"
 	"github.com/hastate/hastate/internal/process/serverlog"
@@ -68,13 +69,11 @@ func (n *Node) whyNotInPool(group string) string {
 }
 
 // crashProblems names the local servers that crash again and again.
-func (n *Node) crashProblems() (lines []string) {
+func (n *Node) crashProblems() (problems []problem.Problem) {
 	for _, in := range n.cfg.Instances {
-		if line := n.serverLogs[in.Group].Problem(in.Group); line != "" {
-			lines = append(lines, line)
-		}
+		problems = append(problems, n.serverLogs[in.Group].Problems(in.Group, n.cfg.NodeID)...)
 	}
-	return lines
+	return problems
 }
 
 // uptimes summarizes the histories of the local servers.

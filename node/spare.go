@@ -17,6 +17,7 @@ import (
 	"github.com/hastate/hastate/internal/base/tasks"
 	"github.com/hastate/hastate/internal/health/usable"
 	"github.com/hastate/hastate/internal/primary/spare"
+	"github.com/hastate/hastate/internal/state/cause"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
@@ -175,7 +176,7 @@ func (s *localSpare) stepBack(ctx context.Context, epoch uint64, hurry func() bo
 		}
 		_ = retry.Sleep(switching, handoffTime) // for the leader's response
 	})
-	_, err := n.services.LocalSwitchover(switching, &pb.SwitchoverRequest{Group: group, Reason: spare.ReasonStepsBack})
+	_, err := n.services.LocalSwitchover(switching, &pb.SwitchoverRequest{Group: group, Reason: cause.StepsBackText})
 	end()
 	watching.Wait()
 	if canceled {
@@ -191,7 +192,7 @@ func (s *localSpare) cancelStepBack(ctx context.Context, epoch uint64) bool {
 	h := s.n.holders[s.observer.Group]
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), handoffTime)
 	defer cancel()
-	return spare.StepsBack(h.Draining().GetReason()) &&
+	return cause.StepsBack(h.Draining().GetReason()) &&
 		h.CancelDrain(ctx, &pb.CancelDrainRequest{Group: s.observer.Group, Epoch: epoch}).GetServes()
 }
 

@@ -4,12 +4,12 @@ package node
 
 import (
 	"context"
-	"fmt"
 	"maps"
 	"slices"
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/api"
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	"github.com/hastate/hastate/internal/primary/holder"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -47,17 +47,14 @@ func (n *Node) unusableStandby(string) string {
 }
 
 // promotionProblems names the local instances whose last promotion failed. They remain candidates.
-func (n *Node) promotionProblems() []string {
-	var lines []string
+func (n *Node) promotionProblems() (problems []problem.Problem) {
 	for _, group := range slices.Sorted(maps.Keys(n.holders)) {
 		if cause := n.holders[group].Status().PromoteError; cause != "" {
-			lines = append(
-				lines,
-				fmt.Sprintf("its last promotion in group %s failed (%s): fix the promote hook or the model server, "+
-					"then run 'hactl switchover %s --to %s' or restart the model server", group, cause, group,
-					n.cfg.NodeID),
-			)
+			problems = append(problems, problem.New(problem.PromotionFailed, problem.Server(group, n.cfg.NodeID),
+				"its last promotion in group %s failed (%s)", group, cause).
+				Fix("fix the promote hook or the model server, "+
+					"then run 'hactl switchover %s --to %s' or restart the model server", group, n.cfg.NodeID))
 		}
 	}
-	return lines
+	return problems
 }

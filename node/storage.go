@@ -12,6 +12,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/storage/diskerr"
 )
 
@@ -23,30 +24,43 @@ func (n *Node) diskTrouble() bool {
 }
 
 // storageProblems names the trouble with the disk, and the leases that depend on failsafe renewals.
-func (n *Node) storageProblems() (lines []string) {
+func (n *Node) storageProblems() (problems []problem.Problem) {
+	var self problem.Subject
 	if err := n.storageFailure(); err != nil {
-		lines = append(lines,
-			fmt.Sprintf("its storage has failed, so it does not vote until %s: %v", rejoinsWhen(err), err))
+		problems = append(problems, problem.New(diskFailure(err), self,
+			"its storage has failed, so it does not vote until %s: %v", rejoinsWhen(err), err))
 	} else if err := n.dir.Retry.Failure(); err != nil {
-		lines = append(lines, fmt.Sprintf("writes to its data directory fail and are being retried (%v): %s",
-			err, cmp.Or(diskerr.Remedy(err), "check the disk")))
+		problems = append(problems, problem.New(diskFailure(err), self,
+			"writes to its data directory fail and are being retried (%v)", err).
+			Fix("%s", cmp.Or(diskerr.Remedy(err), "check the disk")))
 	} else if d := n.dir.Log.Latency(); d >= n.slowDisk() && !n.consensus.StorageDown() {
-		lines = append(lines, fmt.Sprintf("its disk is slow: Raft log writes take %v: check what else uses the disk",
-			d.Round(10*time.Millisecond)))
+		problems = append(problems, problem.New(problem.DiskSlow, self,
+			"its disk is slow: Raft log writes take %v", d.Round(10*time.Millisecond)).
+			Fix("check what else uses the disk"))
 	} else if !n.consensus.Serving() {
-		lines = append(lines, "a write to its data directory is stalled: check the disk")
+		problems = append(problems, problem.New(problem.DiskStalled, self,
+			"a write to its data directory is stalled").Fix("check the disk"))
 	}
 	if n.consensus.FollowerOnly() {
-		lines = append(lines, "it cannot be the leader after a stuck leadership transfer: restart it")
+		problems = append(problems, problem.New(problem.NodeCannotLead, self,
+			"it cannot be the leader after a stuck leadership transfer").Fix("restart it"))
 	}
 	for _, group := range slices.Sorted(maps.Keys(n.holders)) {
 		if n.holders[group].Status().Failsafe {
-			lines = append(lines, fmt.Sprintf("its lease of group %s depends on failsafe renewals, "+
-				"which end if any voter stops responding: check the disks",
-				group))
+			problems = append(problems, problem.New(problem.LeaseFailsafe, problem.Server(group, n.cfg.NodeID),
+				"its lease of group %s depends on failsafe renewals, which end if any voter stops responding", group).
+				Fix("check the disks"))
 		}
 	}
-	return lines
+	return problems
+}
+
+// diskFailure returns the code for a failed write.
+func diskFailure(err error) problem.Code {
+	if diskerr.IsFull(err) {
+		return problem.DiskFull
+	}
+	return problem.DiskFailed
 }
 
 // checkServesAPI sends clients to another node if this one was removed or its storage is down.

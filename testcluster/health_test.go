@@ -169,7 +169,7 @@ func TestHealth_StalledPrimaryYieldsItsRole(t *testing.T) {
 		}
 		pool := describe.NewPool(status.GetGroups()[0], status)
 		for _, server := range pool.Servers {
-			stalled := server.Status == "stalled"
+			stalled := server.Status == "ejected"
 			if stalled != (server.GetNodeId() == primary.ID) || pool.Serving != 2 {
 				t.Errorf("%s is %s, and %d serve", server.GetNodeId(), server.Status, pool.Serving)
 			}

@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/observe/describe"
 	"github.com/hastate/hastate/internal/observe/trend"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -20,15 +19,15 @@ func serverEventsAt(t *testing.T, m *Member) []*pb.ServerEvent {
 	return history.GetServerEvents()
 }
 
-// onlyCause returns the one problem that the dashboard would show, and its start.
+// onlyCause returns the one problem of a status, and its start.
 func onlyCause(t *testing.T, m *Member) (line string, since time.Time) {
 	t.Helper()
 	st, err := pb.NewClusterServiceClient(dial(t, m)).Status(within(t), &pb.StatusRequest{AskOthers: true})
-	causes := describe.Causes(st)
+	causes := st.GetProblemDetails()
 	if err != nil || len(causes) != 1 {
 		t.Fatalf("want one cause at %s: %q, %v", m.ID, causes, err)
 	}
-	return causes[0], time.UnixMilli(st.GetProblemSinceUnixMs()[causes[0]])
+	return causes[0].GetText(), time.UnixMilli(causes[0].GetSinceUnixMs())
 }
 
 func TestTrend_LostNodeIsOneCauseAndOneEvent(t *testing.T) {

@@ -113,7 +113,8 @@ func (a *app) root() *cobra.Command {
 sessions and snapshots. 'hactl apply' sets up and changes a fleet, and 'hactl preset test URL'
 checks a model server.
 
-Exit codes: 0 ok, 1 failed, 2 usage, 3 no leader, 4 outcome unknown, 5 permission denied.`,
+Exit codes: 0 ok, 1 failed, 2 usage, 3 no leader, 4 outcome unknown, 5 permission denied,
+6 something differs (apply --dry-run), 7 there is a problem (status --check).`,
 		SilenceErrors: true, SilenceUsage: true, SuggestionsMinimumDistance: 2,
 		Args: cobra.ArbitraryArgs,
 		RunE: chooseCommand,

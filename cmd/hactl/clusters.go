@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+
+	"github.com/hastate/hastate/internal/health/problem"
 )
 
 // compareTimeout is the most that an unresponsive endpoint delays a command other than status.
@@ -19,7 +21,7 @@ const compareTimeout = silentAfter / 4
 
 // mixedClusters returns one problem if the endpoints that respond in time belong to different
 // clusters, and none otherwise. A command would act on whichever cluster responds first.
-func (a *app) mixedClusters(ctx context.Context, timeout time.Duration) []string {
+func (a *app) mixedClusters(ctx context.Context, timeout time.Duration) []problem.Problem {
 	if len(a.endpoints) < 2 || a.tunneled { // a login would outlast the timeout
 		return nil
 	}
@@ -44,8 +46,9 @@ func (a *app) mixedClusters(ctx context.Context, timeout time.Duration) []string
 	for _, cluster := range slices.Sorted(maps.Keys(endpoints)) {
 		parts = append(parts, fmt.Sprintf("%s in cluster %.64q", listed(endpoints[cluster]), cluster))
 	}
-	return []string{"the endpoints belong to different clusters (" + strings.Join(parts, "; ") +
-		"), and commands go to whichever responds first: name the nodes of one cluster in --endpoints"}
+	return []problem.Problem{problem.New(problem.MixedClusters, problem.Subject{},
+		"the endpoints belong to different clusters (%s), and commands go to whichever responds first",
+		strings.Join(parts, "; ")).Fix("name the nodes of one cluster in --endpoints")}
 }
 
 // warnOfMixedClusters prints that problem before a command acts. Status lists it itself.
@@ -53,7 +56,7 @@ func (a *app) warnOfMixedClusters(cmd *cobra.Command) {
 	if cmd.Name() == "status" && cmd.Parent() == cmd.Root() {
 		return
 	}
-	for _, problem := range a.mixedClusters(cmd.Context(), compareTimeout) {
-		_, _ = fmt.Fprintln(a.err, "warning:", problem) // the command goes on
+	for _, p := range a.mixedClusters(cmd.Context(), compareTimeout) {
+		_, _ = fmt.Fprintln(a.err, "warning:", p) // the command goes on
 	}
 }

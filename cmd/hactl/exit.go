@@ -27,6 +27,7 @@ const (
 	exitUnknown  = 4
 	exitDenied   = 5
 	exitDiffers  = 6
+	exitUnwell   = 7
 )
 
 // usageError is a command line that makes no sense. Nothing was done.
@@ -54,6 +55,8 @@ func exitCode(err error) int {
 		return exitUsage
 	case errors.Is(err, errDiffers):
 		return exitDiffers
+	case errors.Is(err, errUnwell):
+		return exitUnwell
 	case errors.Is(err, hastate.ErrOutcomeUnknown):
 		return exitUnknown
 	case errors.Is(err, hastate.ErrNoLeader), errors.Is(err, hastate.ErrNotLeader):

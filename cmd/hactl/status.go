@@ -13,40 +13,58 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 
-	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/observe/describe"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 func (a *app) statusCmd() *cobra.Command {
-	return &cobra.Command{
+	var check wellCheck
+	cmd := &cobra.Command{
 		Use: "status", Short: "Show nodes, groups and instances as one node sees them",
 		Long: `Show nodes, groups and instances as the first node that answers sees them. It is
 answered without a leader too, and then exits with 3. The problems are those of all
-nodes that it can reach.
+nodes that it can reach. Each cause has one line, which ends with its code.
+
+With --check or --wait, the exit code is 7 if there is a problem. Warnings do not count.
 
 A fleet is shown by model and host, with each server's running and waiting requests
 and its share of the last minute's requests. With more than 16 servers, the healthy
-ones share a line. -o wide lists every server and node.`,
+ones share a line. -o wide lists every server and node, and each problem's consequences.`,
 		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return a.status(cmd) },
+		RunE: func(cmd *cobra.Command, _ []string) error { return a.status(cmd, check) },
 	}
+	check.addFlags(cmd)
+	return cmd
 }
 
-func (a *app) status(cmd *cobra.Command) error {
-	resp, err := a.askStatus(cmd, &pb.StatusRequest{AskOthers: true})
+func (a *app) status(cmd *cobra.Command, check wellCheck) error {
+	if err := check.validate(); err != nil {
+		return err
+	}
+	resp, err := a.awaitWell(cmd, check)
 	if err != nil {
 		return err
 	}
-	resp.Problems = append(a.mixedClusters(cmd.Context(), silentAfter), resp.GetProblems()...)
 	if err := a.print(resp, func(t table) { statusTable(t, resp) }); err != nil {
 		return err
 	}
-	if resp.GetLeaderId() == "" {
-		return adviceError{&hastate.NotLeaderError{}, describe.NoLeaderAdvice(resp)}
+	return check.verdict(resp)
+}
+
+// fullStatus returns the status with the problems of all nodes, and with codes whatever their release.
+func (a *app) fullStatus(cmd *cobra.Command) (*pb.StatusResponse, error) {
+	resp, err := a.askStatus(cmd, &pb.StatusRequest{AskOthers: true})
+	if err != nil {
+		return nil, err
 	}
-	return nil
+	resp.ProblemDetails = problem.Of(resp)
+	for _, p := range a.mixedClusters(cmd.Context(), silentAfter) {
+		resp.Problems = slices.Insert(resp.Problems, 0, p.String())
+		resp.ProblemDetails = slices.Insert(resp.ProblemDetails, 0, p.Proto())
+	}
+	return resp, nil
 }
 
 // askStatus asks a node how the cluster stands. One that is cut off, or was removed, answers as
@@ -75,10 +93,16 @@ func (a *app) askStatus(cmd *cobra.Command, req *pb.StatusRequest) (*pb.StatusRe
 }
 
 func statusTable(t table, resp *pb.StatusResponse) {
-	for _, problem := range resp.GetProblems() {
-		t.line("problem: %s%s", problem, problemAge(resp.GetProblemSinceUnixMs()[problem]))
+	problems := problem.Of(resp)
+	for _, p := range problems {
+		t.line("problem: %s%s [%s]", p.GetText(), problemAge(p.GetSinceUnixMs()), p.GetCode())
+		if t.wide {
+			for _, related := range p.GetRelated() {
+				t.line("  related: %s [%s]", related.GetText(), related.GetCode())
+			}
+		}
 	}
-	if len(resp.GetProblems()) > 0 {
+	if len(problems) > 0 {
 		t.line("")
 	}
 	if describe.IsFleet(resp) && !t.wide {

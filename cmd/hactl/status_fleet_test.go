@@ -160,7 +160,7 @@ func TestStatus_ShowsCrashesAgesAndUnservedRequests(t *testing.T) {
 	statusTable(p, st)
 	p.flush()
 	for _, want := range []string{
-		"problem: old (for 3h) problem: new GROUP",
+		"problem: old (for 3h) [other] problem: new [other] GROUP",
 		"5m chat 10.0.0.9 chat-gpu2",
 		"10.0.0.9-chat-gpu1 chat 5m 2 crashed 3h ago: exit code 1",
 		"5 refused, 2 abandoned chat:",

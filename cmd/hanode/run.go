@@ -174,7 +174,7 @@ func runNode(ctx context.Context, o config.Options, stdout, stderr io.Writer) er
 		return usageError{err}
 	}
 	cfg.Bind = r.Bind
-	cfg.Problems = r.Problems
+	cfg.ProblemDetails = r.Problems
 	r.Configure(o, cfg.Logger)
 	ctx = r.ShareLeases(r.ShareCounts(ctx))
 	n, err := node.Open(cfg)

@@ -6,12 +6,13 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/hastate/hastate/internal/health/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // addBackupSettings reports the voters that lack the backup settings of other members: only the
 // leader takes backups. configured omits the members that did not say, such as older versions.
-func addBackupSettings(res *pb.StatusResponse, configured map[string]bool) {
+func addBackupSettings(res *pb.StatusResponse, configured map[string]bool) (problems []problem.Problem) {
 	var with []string
 	for _, m := range res.GetMembers() {
 		if configured[m.GetNodeId()] {
@@ -19,20 +20,24 @@ func addBackupSettings(res *pb.StatusResponse, configured map[string]bool) {
 		}
 	}
 	if len(with) == 0 {
-		return
+		return nil
 	}
-	fix := "restart it with the --backup-* settings of " + strings.Join(with, ", ")
+	lack := problem.Problem{Code: problem.BackupsNotConfigured}.
+		Fix("restart it with the --backup-* settings of %s", strings.Join(with, ", ")).
+		FixInFleet("set backup_to in fleet.yaml, and run 'hactl apply'")
 	for _, m := range res.GetMembers() {
-		switch has, known := configured[m.GetNodeId()]; {
+		id := m.GetNodeId()
+		switch has, known := configured[id]; {
 		case has || !known || m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER:
-		case m.GetNodeId() == res.GetLeaderId():
-			res.Problems = append(res.Problems, fmt.Sprintf(
-				"no scheduled backups are taken, because the leader %s has no backup settings: %s",
-				m.GetNodeId(), fix,
-			))
+		case id == res.GetLeaderId():
+			p := lack
+			p.Node = id
+			p.Evidence = "no scheduled backups are taken, because the leader " + id + " has no backup settings"
+			problems = append(problems, p)
 		default:
-			res.Warnings = append(res.Warnings,
-				fmt.Sprintf("scheduled backups will stop if %s becomes the leader: %s", m.GetNodeId(), fix))
+			res.Warnings = append(res.Warnings, fmt.Sprintf("scheduled backups will stop if %s becomes the leader: %s",
+				id, adviceIn(res, lack.Advice, lack.FleetAdvice)))
 		}
 	}
+	return problems
 }

@@ -24,9 +24,9 @@ func TestAddBackupSettings(t *testing.T) {
 		res := &pb.StatusResponse{LeaderId: "leader", Members: []*pb.Member{
 			{NodeId: "leader", Role: voter}, {NodeId: "voter", Role: voter}, {NodeId: "replica", Role: replica},
 		}}
-		addBackupSettings(res, tc.configured)
-		if len(res.GetProblems()) != tc.problems || len(res.GetWarnings()) != tc.warnings {
-			t.Errorf("%s: problems %q, warnings %q", name, res.GetProblems(), res.GetWarnings())
+		problems := addBackupSettings(res, tc.configured)
+		if len(problems) != tc.problems || len(res.GetWarnings()) != tc.warnings {
+			t.Errorf("%s: problems %q, warnings %q", name, problems, res.GetWarnings())
 		}
 	}
 }

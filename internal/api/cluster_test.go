@@ -21,13 +21,19 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/api/rpc"
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
+// reporting returns a Config.Problems that has one problem.
+func reporting(evidence string) func() []problem.Problem {
+	return func() []problem.Problem { return []problem.Problem{{Code: problem.Other, Evidence: evidence}} }
+}
+
 func TestCluster_StatusWithoutLeader(t *testing.T) {
 	r := newRig(t, "n1", func(c *Config) {
-		c.Problems = func() []string { return []string{"extra"} }
+		c.Problems = reporting("extra")
 	})
 	serving(r)
 	r.putGroup(

@@ -78,5 +78,3 @@ func withoutLeader(standbys *pb.Standbys) *pb.Standbys {
 	}
 	return out
 }
-
-func lacksLeader(no *pb.IneligibleStandby) bool { return no.GetReason() == noLeaderReason }

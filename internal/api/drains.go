@@ -72,7 +72,6 @@ func (s *Services) drains(
 		all.SpareMoves = append(all.SpareMoves, resp.GetSpareMoves()...)
 		all.Warnings = append(all.Warnings, resp.GetWarnings()...)
 		all.ResumeSupport = append(all.ResumeSupport, resp.GetResumeSupport()...)
-		all.Problems = append(all.Problems, resp.GetProblems()...)
 	}
 	slices.SortFunc(all.GetDrains(), func(a, b *pb.Drain) int { return cmp.Compare(a.GetGroup(), b.GetGroup()) })
 	slices.SortFunc(all.GetResumeSupport(), func(a, b *pb.ResumeSupport) int {

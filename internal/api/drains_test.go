@@ -61,7 +61,7 @@ func TestCluster_StatusDrains(t *testing.T) {
 // asked tells of it, and of whom it could not ask.
 func TestCluster_StatusProblemsOfOthers(t *testing.T) {
 	says := func(line string) func(*Config) {
-		return func(c *Config) { c.Problems = func() []string { return []string{line} } }
+		return func(c *Config) { c.Problems = reporting(line) }
 	}
 	asked, beside := newRig(t, "n1", says("the disk hangs")), newRig(t, "n2", says("the certificate ends"))
 	asked.lock(func() {
@@ -127,7 +127,7 @@ func TestCluster_StatusNoLeaderOnce(t *testing.T) {
 // A node that was removed sees all others: that a majority must be up would send people the wrong
 // way.
 func TestCluster_StatusRemoved(t *testing.T) {
-	r := newRig(t, "n1", func(c *Config) { c.Problems = func() []string { return []string{"it was removed"} } })
+	r := newRig(t, "n1", func(c *Config) { c.Problems = reporting("it was removed") })
 	for answers, want := range map[bool]string{
 		true:  "no leader is known to n1",
 		false: "no leader is known to n1: check that a quorum",

@@ -5,12 +5,12 @@ package api
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/health/condition"
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	"github.com/hastate/hastate/internal/primary/spare"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -72,7 +72,11 @@ func (s *Services) standbys(g *pb.Group, instances []*pb.Instance, asked canvass
 	}
 	slices.Sort(out.GetEligibleNodes())
 	for _, refusal := range refusals {
-		out.Ineligible = append(out.Ineligible, &pb.IneligibleStandby{NodeId: refusal.NodeID, Reason: refusal.Reason})
+		out.Ineligible = append(out.Ineligible, &pb.IneligibleStandby{
+			NodeId:  refusal.NodeID,
+			Reason:  refusal.Reason,
+			OffSite: refusal.Reason == election.OffSiteReason,
+		})
 	}
 	return out
 }
@@ -80,57 +84,57 @@ func (s *Services) standbys(g *pb.Group, instances []*pb.Instance, asked canvass
 // lacksQuorum reports whether so many voters are unreachable that no leader can be elected.
 func lacksQuorum(q *pb.Quorum) bool { return q.GetVoters() > 0 && q.GetReachable() <= q.GetVoters()/2 }
 
-// failoverProblems is what would keep a group from failing over. Each line follows the group's
-// name.
-func failoverProblems(st *pb.StatusResponse, g *pb.Group, instances []*pb.Instance, standbys *pb.Standbys) []string {
-	var out []string
-	leaderless := slices.ContainsFunc(standbys.GetIneligible(), lacksLeader)
+// failoverProblems is what would keep a group from failing over.
+func failoverProblems(
+	st *pb.StatusResponse,
+	g *pb.Group,
+	instances []*pb.Instance,
+	standbys *pb.Standbys,
+) (out []problem.Problem) {
+	leaderless := st.GetLeaderId() == "" && len(standbys.GetIneligible()) > 0
 	if leaderless {
-		out = append(out, ": no standby can take over while "+noLeaderReason)
+		out = append(out, groupProblem(problem.NoStandby, g, ": no standby can take over while %s", noLeaderReason))
 	}
 	for _, no := range standbys.GetIneligible() {
 		// An instance that is not ready has its own line, and one that is off-site is meant to
 		// wait.
-		if !leaderless &&
-			no.GetReason() != election.OffSiteReason &&
-			slices.ContainsFunc(instances, func(in *pb.Instance) bool {
-				return in.GetNodeId() == no.GetNodeId() &&
-					(in.GetState() == pb.InstanceState_INSTANCE_STATE_READY || instance.Suspended(in) != "")
-			}) {
-			out = append(out, fmt.Sprintf(": standby %s cannot take over: %s", no.GetNodeId(), no.GetReason()))
+		isUp := slices.ContainsFunc(instances, func(in *pb.Instance) bool {
+			return in.GetNodeId() == no.GetNodeId() &&
+				(in.GetState() == pb.InstanceState_INSTANCE_STATE_READY || instance.Suspended(in) != "")
+		})
+		if !leaderless && !no.GetOffSite() && isUp {
+			out = append(out, problem.New(problem.StandbyIneligible, problem.Server(g.GetName(), no.GetNodeId()),
+				"group %s: standby %s cannot take over: %s", g.GetName(), no.GetNodeId(), no.GetReason()))
 		}
 	}
 	switch voters := st.GetQuorum().GetVoters(); {
 	case g.GetHolder() == "" || len(instances) == 0:
 	case standbys.GetEligible() == 0 && spareStandsIn(g, instances): // the lost server has its own line
 	case standbys.GetEligible() == 0 && !leaderless:
-		out = append(out,
-			": no standby could take over: "+
-				"bring up another instance that is ready, has the desired model and may fail over")
+		out = append(out, groupProblem(problem.NoStandby, g, ": no standby could take over").
+			Fix("bring up another instance that is ready, has the desired model and may fail over"))
 	case voters < 3 && isVoter(st.GetMembers(), g.GetHolder()):
-		out = append(out, fmt.Sprintf(": cannot fail over if node %s is lost: "+
-			"keeping quorum requires at least 3 voters and the cluster has %d: "+
-			"add nodes, or use 'hactl member promote'",
-			g.GetHolder(), voters))
+		out = append(out, groupProblem(problem.TooFewVoters, g, ": cannot fail over if node %s is lost: "+
+			"keeping quorum requires at least 3 voters and the cluster has %d", g.GetHolder(), voters).
+			Fix("add nodes, or use 'hactl member promote'"))
 	}
 	return out
 }
 
 // gateProblems names the groups whose local instance the gates of other nodes cannot reach.
-func (s *Services) gateProblems() []string {
+func (s *Services) gateProblems() (out []problem.Problem) {
 	if s.cfg.HasGate(s.cfg.NodeID) {
 		return nil
 	}
-	var out []string
 	for _, g := range s.cfg.State.Groups() {
 		_, local := s.cfg.Holders.For(g.GetName())
 		if local &&
 			slices.ContainsFunc(s.cfg.State.Instances(g.GetName()), func(in *pb.Instance) bool {
 				return s.cfg.HasGate(in.GetNodeId())
 			}) {
-			out = append(out, fmt.Sprintf("the node has no gate, "+
-				"so the other gates of group %s return 503 while it is the primary: add --gate-listen",
-				g.GetName()))
+			out = append(out, problem.New(problem.GateMissing, problem.Subject{},
+				"the node has no gate, so the other gates of group %s return 503 while it is the primary", g.GetName()).
+				Fix("add --gate-listen"))
 		}
 	}
 	return out

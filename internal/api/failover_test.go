@@ -9,6 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/hastate/hastate/internal/health/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -87,7 +88,8 @@ func TestStandbys_Causes(t *testing.T) {
 		r := &pb.CanvassResponse{Present: true, State: ready, ModelDigest: "new", AppliedIndex: 100}
 		change(r)
 		standbys := s.standbys(g, instances, canvasses{"n2": {"chat": r}}, 100)
-		all := strings.Join(failoverProblems(&pb.StatusResponse{}, g, instances, standbys), "\n")
+		problems := failoverProblems(&pb.StatusResponse{LeaderId: "n1"}, g, instances, standbys)
+		all := strings.Join(problem.Lines(problems), "\n")
 		if cause == "" && (standbys.GetEligible() != 1 || all != "") ||
 			cause != "" &&
 				(standbys.GetEligible() != 0 || !strings.Contains(all, "standby n2 cannot take over: "+cause)) {

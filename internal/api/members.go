@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/hastate/hastate/internal/health/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -68,7 +69,7 @@ type surroundings struct {
 	missedBy map[string]string
 	drains   []*pb.Drain
 	// problems are what other nodes report about themselves.
-	problems []string
+	problems []problem.Problem
 	// silent are the nodes that seem to be up, but have not responded.
 	silent []string
 	// candidates are the instances of the nodes that have answered.
@@ -119,7 +120,9 @@ func (s *Services) around(ctx context.Context, checkRoutes bool) surroundings {
 		there.warnings = all.GetWarnings()
 		there.resume = all.GetResumeSupport()
 		there.drains = all.GetDrains()
-		there.problems = all.GetProblems()
+		for _, m := range others {
+			there.problems = append(there.problems, problem.Reported(byNode[m.GetNodeId()])...)
+		}
 		there.silent = silent
 	})
 	if checkRoutes {

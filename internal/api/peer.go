@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/health/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -112,7 +113,7 @@ func (x *peerServer) Drains(ctx context.Context, req *pb.DrainsRequest) (*pb.Dra
 	if group := req.GetEventsOfGroup(); group != "" {
 		all.ServerEvents = x.s.cfg.ServerEvents(group)
 	}
-	all.Problems = x.s.ownProblems()
+	problem.Report(all, x.s.ownProblems())
 	all.Candidates = x.s.ownCandidates(ctx)
 	all.Traffic = x.s.cfg.Traffic()
 	all.Members = linkView(x.s.cfg.NodeID, x.s.cfg.Membership.Members())

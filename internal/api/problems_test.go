@@ -21,7 +21,7 @@ func TestInstanceProblems_Rollout(t *testing.T) {
 	g := &pb.Group{Name: "chat", Holder: "n1", DesiredModel: old}
 	instances := []*pb.Instance{
 		{NodeId: "n1", State: ready, Model: old},
-		{NodeId: "n2", State: down},
+		{Group: "chat", NodeId: "n2", State: down},
 		{NodeId: "n3", State: ready, Model: old},
 	}
 	for _, tc := range []struct {
@@ -34,7 +34,7 @@ func TestInstanceProblems_Rollout(t *testing.T) {
 		r := &pb.Rollout{Phase: tc.phase, Target: next, Previous: old, Instances: []*pb.RolloutInstance{
 			{NodeId: "n2", Desired: next, State: pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING},
 		}}
-		if all := instanceProblems(g, instances, r); len(all) != 1 || !strings.Contains(all[0], tc.want) {
+		if all := instanceProblems(g, instances, r); len(all) != 1 || !strings.Contains(all[0].Advice, tc.want) {
 			t.Errorf("%v: %q, want %q", tc.phase, all, tc.want)
 		}
 	}

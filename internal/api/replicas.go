@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/hastate/hastate/internal/cluster/replicalag"
+	"github.com/hastate/hastate/internal/health/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -23,11 +24,10 @@ func (s *Services) worthAsking(members []*pb.Member) []*pb.Member {
 	})
 }
 
-// addReplicas adds the replicas' lag and pending replacements of voters to a status.
-func (s *Services) addReplicas(res *pb.StatusResponse, there surroundings) {
+// addReplicas adds the replicas' lag and pending replacements of voters to a status, and returns
+// the problems among them.
+func (s *Services) addReplicas(res *pb.StatusResponse, there surroundings) []problem.Problem {
 	res.Replicas = s.cfg.Membership.ReplicaLag()
-	res.Problems = append(res.Problems, replicalag.Problems(res.GetReplicas(), func(node string) bool {
-		return there.missedBy[node] == ""
-	})...)
 	res.Warnings = append(res.Warnings, s.cfg.Membership.DeadVoterWarnings()...)
+	return replicalag.Problems(res.GetReplicas(), func(node string) bool { return there.missedBy[node] == "" })
 }

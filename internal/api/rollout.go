@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/health/condition"
 	"github.com/hastate/hastate/internal/primary/spare"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
@@ -283,6 +284,7 @@ func (x *modelServer) getRollout(ctx context.Context, req *pb.GetRolloutRequest)
 			Primary:  i.GetNodeId() == g.GetHolder(),
 			Step:     stepOf(r, order),
 			Reason:   cmp.Or(refusalOf(order), i.GetReason()),
+			Code:     condition.Of(i).Field(),
 		})
 		if spare.Rests(i) {
 			continue

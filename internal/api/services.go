@@ -22,6 +22,7 @@ import (
 	"github.com/hastate/hastate/internal/api/rpc"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/primary/failsafe"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -69,7 +70,7 @@ type Config struct {
 	// nil: always.
 	Current func() bool
 	// Problems is what is wrong with this node, which the Status of all nodes tells; nil: nothing.
-	Problems func() []string
+	Problems func() []problem.Problem
 	// CheckRoutes tests the connections that this node's gate needs, and so updates Problems and
 	// Ineligible. It returns when its context ends, at the latest; nil: there are none.
 	CheckRoutes func(context.Context)
@@ -92,7 +93,7 @@ type Config struct {
 	SilenceCause func(nodeID string) string
 	// OtherProfiles names the nodes that have other timeouts than this one, for its own Status;
 	// nil: none.
-	OtherProfiles func() []string
+	OtherProfiles func() []problem.Problem
 	// HasGate says whether a node has a gate, which counts the requests that its instance fails;
 	// nil: none has.
 	HasGate func(nodeID string) bool
@@ -129,11 +130,11 @@ func (c *Config) complete() error {
 		c.HasGate = func(string) bool { return false }
 	}
 	if c.Problems == nil {
-		c.Problems = func() []string { return nil }
+		c.Problems = func() []problem.Problem { return nil }
 	}
 	c.completeDiagnostics()
 	if c.OtherProfiles == nil {
-		c.OtherProfiles = func() []string { return nil }
+		c.OtherProfiles = func() []problem.Problem { return nil }
 	}
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	return nil

@@ -6,14 +6,15 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/hastate/hastate/internal/health/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// addHistory adds what the nodes remember to a status: the servers' uptimes, and when each problem
-// began.
-func (s *Services) addHistory(res *pb.StatusResponse, there surroundings) {
+// addHistory adds what the nodes remember: the servers' uptimes to a status, and their starts to
+// problems.
+func (s *Services) addHistory(res *pb.StatusResponse, there surroundings, problems []problem.Problem) {
 	reports := append(slices.Collect(maps.Values(there.responses)), s.cfg.Holders.Drains())
 	for _, report := range reports {
 		res.Uptimes = append(res.Uptimes, report.GetUptimes()...)
@@ -24,15 +25,23 @@ func (s *Services) addHistory(res *pb.StatusResponse, there surroundings) {
 
 	// The earliest start counts, because a voter may have restarted since.
 	res.ProblemSinceUnixMs = map[string]int64{}
-	for _, line := range res.GetProblems() {
-		key := problem.OlderID(line)
+	cluster := problem.In(res)
+	for i, p := range problems {
+		line := p.String()
+		ids := []string{cluster.ID(p), problem.OlderID(line)}
 		var starts []int64
+		if !p.Since.IsZero() {
+			starts = append(starts, p.Since.UnixMilli())
+		}
 		for _, report := range reports {
-			if start, ok := report.GetProblemStarts()[key]; ok {
-				starts = append(starts, start)
+			for _, id := range ids {
+				if start, ok := report.GetProblemStarts()[id]; ok {
+					starts = append(starts, start)
+				}
 			}
 		}
 		if len(starts) > 0 {
+			problems[i].Since = time.UnixMilli(slices.Min(starts))
 			res.ProblemSinceUnixMs[line] = slices.Min(starts)
 		}
 	}

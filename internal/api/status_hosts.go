@@ -8,6 +8,7 @@ import (
 	"net"
 	"slices"
 
+	"github.com/hastate/hastate/internal/health/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -28,21 +29,25 @@ func singleHostWarnings(st *pb.StatusResponse) (lines []string) {
 		}
 		if len(slices.Compact(hosts)) == 1 {
 			lines = append(lines, fmt.Sprintf(
-				"group %s runs only on host %s, and is down if that host is lost: add a server on another host",
-				g.GetName(), hosts[0],
+				"group %s runs only on host %s, and is down if that host is lost: %s", g.GetName(), hosts[0],
+				adviceIn(st, "add a server on another host", "add a host to the model in fleet.yaml"),
 			))
 		}
 	}
 	return lines
 }
 
-// lostHosts returns one line for each host whose nodes are all gone, and the IDs of those nodes. It
+// checkOrReplaceHost is the advice in a fleet about a host that does not respond.
+const checkOrReplaceHost = "check that it is running and reachable, " +
+	"or replace the host in fleet.yaml and run 'hactl apply'"
+
+// lostHosts returns a problem for each host whose nodes are all gone, and the IDs of those nodes. It
 // leaves out a host with one node, and one about which more is known.
 func lostHosts(
 	there surroundings,
 	instances []*pb.Instance,
 	cause func(node string) string,
-) (lines []string, lost map[string]bool) {
+) (problems []problem.Problem, lost map[string]bool) {
 	nodesOf := map[string][]string{}
 	lost = map[string]bool{}
 	for _, m := range there.members {
@@ -66,30 +71,27 @@ func lostHosts(
 				servers++
 			}
 		}
-		lines = append(lines, fmt.Sprintf("host %s, with %d of the %d model servers, does not respond to %s: "+
-			"check that it is running and reachable, or replace it",
-			host, servers, len(instances), there.missedBy[nodes[0]]))
+		problems = append(problems, problem.New(problem.HostUnreachable, problem.Subject{Host: host},
+			"host %s, with %d of the %d model servers, does not respond to %s",
+			host, servers, len(instances), there.missedBy[nodes[0]]).
+			Fix("check that it is running and reachable, or replace it").FixInFleet(checkOrReplaceHost))
 	}
-	return lines, lost
+	return problems, lost
 }
 
 // slowMembers describes the members that did not answer a health query in time. Many share one
-// line.
-func slowMembers(slow []*pb.Member) (lines []string) {
+// problem.
+func slowMembers(slow []*pb.Member) (problems []problem.Problem) {
 	const maxLines = 2
+	others := ""
 	if len(slow) > maxLines {
-		return []string{
-			fmt.Sprintf(
-				"health query to member %s and %d others timed out: check it with 'hactl --endpoints %s status'",
-				slow[0].GetNodeId(), len(slow)-1, slow[0].GetAddress(),
-			),
-		}
+		others = fmt.Sprintf(" and %d others", len(slow)-1)
+		slow = slow[:1]
 	}
 	for _, m := range slow {
-		lines = append(lines, fmt.Sprintf(
-			"health query to member %s timed out: check it with 'hactl --endpoints %s status'",
-			m.GetNodeId(), m.GetAddress(),
-		))
+		problems = append(problems, problem.New(problem.NodeTimeout, problem.Subject{Node: m.GetNodeId()},
+			"health query to member %s%s timed out", m.GetNodeId(), others).
+			Fix("check it with 'hactl --endpoints %s status'", m.GetAddress()))
 	}
-	return lines
+	return problems
 }

@@ -46,13 +46,13 @@ func TestLostHosts(t *testing.T) {
 	cause := func(id string) string { return map[string]string{"d2": "bad certificate"}[id] }
 	lines, lost := lostHosts(there, []*pb.Instance{{NodeId: "a2"}, {NodeId: "b2"}}, cause)
 	if len(lines) != 1 ||
-		!strings.HasPrefix(lines[0], "host a, with 1 of the 2 model servers, does not respond to b1:") ||
+		!strings.HasPrefix(lines[0].String(), "host a, with 1 of the 2 model servers, does not respond to b1:") ||
 		len(lost) != 2 ||
 		!lost["a1"] ||
 		!lost["a2"] {
 		t.Errorf("got %q, %v", lines, lost)
 	}
-	if lines = slowMembers(there.members); len(lines) != 1 || !strings.Contains(lines[0], "a1 and 6 others") {
+	if lines = slowMembers(there.members); len(lines) != 1 || !strings.Contains(lines[0].String(), "a1 and 6 others") {
 		t.Errorf("slow members: %q", lines)
 	}
 }

@@ -3,12 +3,12 @@
 package api
 
 import (
-	"fmt"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate/internal/health/condition"
+	"github.com/hastate/hastate/internal/health/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -106,12 +106,11 @@ func (cuts cutLinks) exclude(asked canvasses, instances []*pb.Instance, leader s
 	}
 }
 
-func (cuts cutLinks) problems() (lines []string) {
+func (cuts cutLinks) problems() (problems []problem.Problem) {
 	for _, l := range cuts {
-		lines = append(lines, fmt.Sprintf(
-			"the link between %s and %s is cut, although both nodes are running: check the network and the firewall",
-			l[0], l[1],
-		))
+		problems = append(problems, problem.New(problem.LinkCut, problem.Subject{Node: l[0], Item: l[1]},
+			"the link between %s and %s is cut, although both nodes are running", l[0], l[1]).
+			Fix("check the network and the firewall"))
 	}
-	return lines
+	return problems
 }

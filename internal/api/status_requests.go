@@ -3,13 +3,15 @@
 package api
 
 import (
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/primary/traffic"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// addUnservedRequests names the groups and keys whose requests are mostly refused or abandoned. res
-// must have the traffic of all gates that respond.
-func addUnservedRequests(res *pb.StatusResponse) {
+// addUnservedRequests finds the groups and keys whose requests are mostly refused or abandoned. It
+// adds the warnings to res, and returns the problems. res must have the traffic of all gates that
+// respond.
+func addUnservedRequests(res *pb.StatusResponse) []problem.Problem {
 	var rows []*pb.OutcomeCount
 	for _, gate := range res.GetGates() {
 		rows = append(rows, gate.GetTraffic().GetOutcomes()...)
@@ -18,6 +20,6 @@ func addUnservedRequests(res *pb.StatusResponse) {
 		rows = append(rows, gate.GetTraffic().GetOutcomes()...)
 	}
 	problems, warnings := traffic.Findings(rows)
-	res.Problems = append(res.Problems, problems...)
 	res.Warnings = append(res.Warnings, warnings...)
+	return problems
 }

@@ -3,6 +3,7 @@
 package api
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"regexp"
@@ -13,14 +14,15 @@ import (
 
 	"github.com/hastate/hastate/internal/cluster/advice"
 	"github.com/hastate/hastate/internal/cluster/revision"
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/security/auth"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
 
-// addRevision names the hosts whose files are not those of the newest revision that the store or
-// any host has.
-func (s *Services) addRevision(res *pb.StatusResponse, there surroundings) {
+// addRevision adds the newest revision that the store or any host has to a status. It returns how
+// the fleet differs from that.
+func (s *Services) addRevision(res *pb.StatusResponse, there surroundings) (problems []problem.Problem) {
 	record, _, _ := s.cfg.State.Session(auth.FleetGroup, revision.Session) // a failing disk is a problem of its own
 	running := map[string]revision.Revision{s.cfg.NodeID: revision.Parse(s.cfg.Holders.Drains().GetFleetRevision())}
 	for id, response := range there.responses {
@@ -31,23 +33,21 @@ func (s *Services) addRevision(res *pb.StatusResponse, there surroundings) {
 	stored := revision.Parse(record.GetValue())
 	for _, group := range res.GetGroups() {
 		last, _ := s.cfg.State.Rollout(group.GetName())
-		compareVersion(res, group, last, stored.Versions[group.GetName()])
+		problems = append(problems, compareVersion(res, group, last, stored.Versions[group.GetName()])...)
 	}
 	dropAdviceToRegister(res, stored.Versions)
-	compareRevisions(res, stored, running)
+	problems = append(problems, compareRevisions(res, stored, running)...)
 	if lock, _, _ := s.cfg.State.Session(auth.FleetGroup, revision.LockSession); lock != nil {
-		adviseToWait(res)
+		adviseToWait(problems)
 	}
+	return problems
 }
 
-// adviceToApply matches the end of a problem that a running "hactl apply" is about to solve.
-var adviceToApply = regexp.MustCompile(`: (put the right one there, and )?run 'hactl apply'$`)
-
-// adviseToWait replaces that advice. The problems remain, because the lock may be from a killed run.
-func adviseToWait(res *pb.StatusResponse) {
-	for i, problem := range res.GetProblems() {
-		res.Problems[i] = adviceToApply.ReplaceAllString(problem,
-			": an apply has not finished; wait for it, or repeat it if it was interrupted")
+// adviseToWait replaces the advice about differences that a running "hactl apply" is about to remove.
+// The problems remain, because the lock may be from a killed run.
+func adviseToWait(differences []problem.Problem) {
+	for i := range differences {
+		differences[i].Advice = "an apply has not finished; wait for it, or repeat it if it was interrupted"
 	}
 }
 
@@ -69,7 +69,7 @@ func dropAdviceToRegister(res *pb.StatusResponse, inFile map[string]string) {
 }
 
 // compareVersion names a group that has, or is moving to, another version than the fleet file.
-func compareVersion(res *pb.StatusResponse, group *pb.Group, last *pb.Rollout, inFile string) {
+func compareVersion(res *pb.StatusResponse, group *pb.Group, last *pb.Rollout, inFile string) []problem.Problem {
 	has := group.GetDesiredModel()
 	if rollout.Active(last) {
 		has = rollout.Goal(last)
@@ -79,10 +79,12 @@ func compareVersion(res *pb.StatusResponse, group *pb.Group, last *pb.Rollout, i
 			has = server.GetModel()
 		}
 	}
-	if inFile != "" && has.GetVersion() != "" && nameOf(has) != inFile {
-		res.Problems = append(res.Problems, fmt.Sprintf(
-			"group %s has the version %s, but fleet.yaml says %s: put the right one there, and run 'hactl apply'",
-			group.GetName(), nameOf(has), inFile))
+	if inFile == "" || has.GetVersion() == "" || nameOf(has) == inFile {
+		return nil
+	}
+	return []problem.Problem{
+		groupProblem(problem.FleetVersionDiffers, group, " has the version %s, but fleet.yaml says %s",
+			nameOf(has), inFile).Fix("put the right one there, and run 'hactl apply'"),
 	}
 }
 
@@ -109,14 +111,18 @@ func versionNames(res *pb.StatusResponse) *strings.Replacer {
 }
 
 // compareRevisions takes what each node that has responded runs.
-func compareRevisions(res *pb.StatusResponse, stored revision.Revision, running map[string]revision.Revision) {
+func compareRevisions(
+	res *pb.StatusResponse,
+	stored revision.Revision,
+	running map[string]revision.Revision,
+) (problems []problem.Problem) {
 	all := []revision.Revision{stored}
 	for _, id := range slices.Sorted(maps.Keys(running)) {
 		all = append(all, running[id])
 	}
 	newest := revision.Newest(all...)
 	if newest.Number == 0 {
-		return
+		return nil
 	}
 	res.Fleet = &pb.FleetRevision{Revision: uint64(newest.Number), HostDigests: map[string]string{}}
 	var silent []string
@@ -132,32 +138,45 @@ func compareRevisions(res *pb.StatusResponse, stored revision.Revision, running 
 		if own := running[id]; own.Number > 0 {
 			res.Fleet.HostDigests[id] = own.Own()
 			if newest.Hosts[id] == "" {
-				res.Problems = append(res.Problems,
-					fmt.Sprintf("host %s is no longer in fleet.yaml, but is still running: run 'hactl apply'", id))
+				problems = append(problems, problem.New(problem.FleetHostRemoved, problem.Subject{Node: id},
+					"host %s is no longer in fleet.yaml, but is still running", id).Fix("run 'hactl apply'"))
 			}
 		}
 	}
 	if hosts := res.GetFleet().GetDifferingHosts(); len(hosts) > 0 {
-		res.Problems = append(res.Problems, fmt.Sprintf(
-			"the configuration of %s differs from revision %d of fleet.yaml: run 'hactl apply'",
-			hostList(hosts), newest.Number,
-		))
+		problems = append(problems, problem.New(problem.FleetConfigDiffers, problem.Subject{},
+			"the configuration of %s differs from revision %d of fleet.yaml", hostList(hosts), newest.Number).
+			Fix("run 'hactl apply'"))
 	}
 	if len(silent) > 0 {
 		res.Warnings = append(res.Warnings, fmt.Sprintf("no revision is known for the configuration of %s, "+
 			"so it may differ from fleet.yaml: run 'hactl apply', with --package for a release before 0.5.0",
 			hostList(silent)))
 	}
-	adviseFleet(res)
+	return problems
 }
 
-// adviseFleet rewrites the advice in a status for the user of a fleet file.
-func adviseFleet(res *pb.StatusResponse) {
+// adviceIn returns the advice that fits the cluster of a status.
+func adviceIn(res *pb.StatusResponse, withFlags, inFleet string) string {
+	if res.GetFleet() != nil {
+		return cmp.Or(inFleet, withFlags)
+	}
+	return withFlags
+}
+
+// adviseFleet words a status and its problems for the user of a fleet file, if the cluster has one.
+func adviseFleet(res *pb.StatusResponse, problems []problem.Problem) {
+	if res.GetFleet() == nil {
+		return
+	}
 	names := versionNames(res)
-	for _, lines := range [][]string{res.GetProblems(), res.GetWarnings()} {
-		for i := range lines {
-			lines[i] = advice.ForFleet(names.Replace(lines[i]))
-		}
+	reword := func(text string) string { return advice.ForFleet(names.Replace(text)) }
+	for i, p := range problems {
+		problems[i].Evidence = reword(p.Evidence)
+		problems[i].Advice = reword(cmp.Or(p.FleetAdvice, p.Advice))
+	}
+	for i, warning := range res.GetWarnings() {
+		res.Warnings[i] = reword(warning)
 	}
 	for i, instance := range res.GetInstances() {
 		if advice.MentionsFlag(instance.GetReason()) {

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/hastate/hastate/internal/cluster/revision"
+	"github.com/hastate/hastate/internal/health/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -55,8 +56,8 @@ func TestCompareRevisions(t *testing.T) {
 		},
 	} {
 		res := &pb.StatusResponse{}
-		compareRevisions(res, c.stored, c.running)
-		lines := append(res.GetProblems(), res.GetWarnings()...)
+		problems := compareRevisions(res, c.stored, c.running)
+		lines := append(problem.Lines(problems), res.GetWarnings()...)
 		if len(lines) != min(1, len(c.want)) || !strings.HasPrefix(strings.Join(lines, ""), c.want) {
 			t.Errorf("%s: got %q, want %q", name, lines, c.want)
 		}
@@ -68,9 +69,10 @@ func TestAdviceNamesTheFleetFile(t *testing.T) {
 		LeaderId: "a",
 		Members:  []*pb.Member{{NodeId: "a", Role: pb.MemberRole_MEMBER_ROLE_VOTER}, {NodeId: "b"}},
 	}
-	addBackupSettings(res, map[string]bool{"a": false, "b": true})
 	compareRevisions(res, revision.Revision{Number: 1}, nil)
-	text := strings.Join(append(res.GetProblems(), res.GetWarnings()...), "\n")
+	problems := addBackupSettings(res, map[string]bool{"a": false, "b": true})
+	adviseFleet(res, problems)
+	text := strings.Join(append(problem.Lines(problems), res.GetWarnings()...), "\n")
 	if strings.Contains(text, "--") || !strings.Contains(text, "backup_to in fleet.yaml") {
 		t.Error(text)
 	}
@@ -80,6 +82,7 @@ func TestAdviceInAnInstancesReason(t *testing.T) {
 	stored := &pb.Instance{Reason: "name one with --instance-model"}
 	res := &pb.StatusResponse{Instances: []*pb.Instance{stored}}
 	compareRevisions(res, revision.Revision{Number: 1}, nil)
+	adviseFleet(res, nil)
 	if got := res.GetInstances()[0].GetReason(); got != "name one with instance.model in fleet.yaml" {
 		t.Error(got)
 	}
@@ -90,12 +93,13 @@ func TestAdviceInAnInstancesReason(t *testing.T) {
 
 func TestAdviceDuringAnApply(t *testing.T) {
 	res := &pb.StatusResponse{}
-	compareVersion(res, &pb.Group{Name: "chat", DesiredModel: &pb.ModelRef{Name: "m", Version: "v1"}}, nil, "m:v2")
+	group := &pb.Group{Name: "chat", DesiredModel: &pb.ModelRef{Name: "m", Version: "v1"}}
+	problems := compareVersion(res, group, nil, "m:v2")
 	stored := revision.Revision{Number: 2, Hosts: map[string]string{"a": "a2"}, Pending: []string{"a"}}
-	compareRevisions(res, stored, map[string]revision.Revision{"removed": {Number: 1}})
+	problems = append(problems, compareRevisions(res, stored, map[string]revision.Revision{"removed": {Number: 1}})...)
 
-	adviseToWait(res)
-	text := strings.Join(res.GetProblems(), "\n")
+	adviseToWait(problems)
+	text := strings.Join(problem.Lines(problems), "\n")
 	if strings.Count(text, "wait for it") != 3 || strings.Contains(text, "hactl apply") {
 		t.Error(text)
 	}

@@ -66,9 +66,10 @@ func (s *Services) addAppGates(res *pb.StatusResponse, there surroundings) {
 		expires := time.UnixMilli(g.GetCertificateExpiresUnixMs())
 		if !warned[g.GetCertificateId()] && time.Until(expires) < expiresSoon {
 			warned[g.GetCertificateId()] = true
-			res.Warnings = append(res.Warnings, fmt.Sprintf("the certificate of application gate %q expires on %s: "+
-				"issue a new one with the role gate, and replace its files",
-				g.GetName(), expires.UTC().Format(time.DateOnly)))
+			res.Warnings = append(res.Warnings, fmt.Sprintf("the certificate of application gate %q expires on %s: %s",
+				g.GetName(), expires.UTC().Format(time.DateOnly), adviceIn(res,
+					"issue a new one with the role gate, and replace its files",
+					"run 'hactl apply', and copy app-gate to its host again")))
 		}
 	}
 }

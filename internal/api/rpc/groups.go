@@ -128,6 +128,7 @@ func (c *Caller) tailorReply(reply any) {
 			r.Drains = nil
 			r.Standbys = nil
 			r.Problems = nil
+			r.ProblemDetails = nil
 			r.ProblemSinceUnixMs = nil
 			r.Uptimes = nil
 			r.Warnings = nil

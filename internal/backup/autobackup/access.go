@@ -4,13 +4,13 @@ package autobackup
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/hastate/hastate/internal/backup/backupstore"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/health/problem"
 )
 
 const (
@@ -46,14 +46,14 @@ func (s *Scheduler) CheckAccess(ctx context.Context) error {
 }
 
 // accessProblems are those of a follower.
-func (s *Scheduler) accessProblems(st status) []string {
-	const problem = "backups to %s would fail with this node as the leader: %q"
+func (s *Scheduler) accessProblems(st status) []problem.Problem {
+	const format = "backups to %s would fail with this node as the leader: %q"
 	switch {
 	case st.access != nil:
-		return []string{fmt.Sprintf(problem, s.plan.store, st.access)}
+		return []problem.Problem{newProblem(problem.BackupsFailing, format, s.plan.store, st.access)}
 	case !st.accessSince.IsZero() && time.Since(st.accessSince) > slowAfter:
 		// No timeout ends a call to a dead file server.
-		return []string{fmt.Sprintf(problem, s.plan.store, "it does not respond")}
+		return []problem.Problem{newProblem(problem.BackupsFailing, format, s.plan.store, "it does not respond")}
 	}
 	return nil
 }

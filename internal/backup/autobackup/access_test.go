@@ -22,7 +22,7 @@ func TestCheckAccess_ReportsOnAFollower(t *testing.T) {
 		}
 		go func() { _ = s.CheckAccess(t.Context()) }()
 		synctest.Wait()
-		if got := s.Problems(); len(got) != 1 || !strings.Contains(got[0], "would fail with this node as the leader") {
+		if got := s.Problems(); len(got) != 1 || !strings.Contains(got[0].Evidence, "would fail with this node") {
 			t.Errorf("with a file in place of the directory: %q", got)
 		}
 		if err := os.Remove(w.settings.To); err != nil {

@@ -21,6 +21,7 @@ import (
 	"filippo.io/age"
 
 	"github.com/hastate/hastate/internal/backup/backupstore"
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/snapshot"
@@ -249,7 +250,8 @@ func TestFailure_IsReportedAndRetried(t *testing.T) {
 		s, depose := w.lead()
 		says := func(want string) {
 			t.Helper()
-			if got := strings.Join(s.Problems(), "\n"); !strings.Contains(got, want) || want == "" && got != "" {
+			got := strings.Join(problem.Lines(s.Problems()), "\n")
+			if !strings.Contains(got, want) || want == "" && got != "" {
 				t.Fatalf("problems: %q, want %q", got, want)
 			}
 		}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hastate/hastate/internal/backup/backupstore"
 	"github.com/hastate/hastate/internal/backup/lineage"
+	"github.com/hastate/hastate/internal/health/problem"
 )
 
 // slowAfter is how long a backup may make no progress, or run past the start of the next, before
@@ -74,8 +75,12 @@ func (s *Scheduler) progress(step string, done, total int64) {
 	})
 }
 
-// Problems returns lines for the node's status.
-func (s *Scheduler) Problems() (lines []string) {
+func newProblem(code problem.Code, format string, args ...any) problem.Problem {
+	return problem.New(code, problem.Subject{}, format, args...)
+}
+
+// Problems returns those for the node's status.
+func (s *Scheduler) Problems() (problems []problem.Problem) {
 	st := s.current()
 	if !st.leading() {
 		return s.accessProblems(st)
@@ -86,16 +91,18 @@ func (s *Scheduler) Problems() (lines []string) {
 	}
 	switch {
 	case st.failure != nil:
-		lines = append(lines,
-			fmt.Sprintf("backups to %s fail and are being retried (%s): %q", s.plan.store, last, st.failure))
+		problems = append(problems, newProblem(problem.BackupsFailing,
+			"backups to %s fail and are being retried (%s): %q", s.plan.store, last, st.failure))
 	case !st.started.IsZero() && (time.Since(st.moved) > slowAfter || time.Since(s.plan.next(st.started)) > slowAfter):
-		lines = append(lines, fmt.Sprintf("the backup to %s is slow (%s): it is at step %q after %v",
+		problems = append(problems, newProblem(problem.BackupSlow,
+			"the backup to %s is slow (%s): it is at step %q after %v",
 			s.plan.store, last, st.step, time.Since(st.started).Round(time.Second)))
 	}
 	if st.retention != nil {
-		lines = append(lines, fmt.Sprintf("old backups cannot be removed from %s: %q", s.plan.store, st.retention))
+		problems = append(problems, newProblem(problem.BackupsNotPruned,
+			"old backups cannot be removed from %s: %q", s.plan.store, st.retention))
 	}
-	return lines
+	return problems
 }
 
 func (s *Scheduler) noteRivals(heads lineage.Clusters, own string) {

@@ -183,17 +183,16 @@ func (l *List) attempt(ctx context.Context, t *task, backoff *retry.Backoff) err
 	}
 }
 
-// Problems has a line for each optional task that is failing or does not stop.
-func (l *List) Problems() []string {
-	var lines []string
+// Problems says, by name, what is wrong with each optional task that is failing or does not stop.
+func (l *List) Problems() map[string]string {
+	lines := map[string]string{}
 	for _, t := range l.tasks {
 		if t.hung.Load() {
-			lines = append(lines, fmt.Sprintf("its optional task %q does not stop, "+
+			lines[t.name] = fmt.Sprintf("its optional task %q does not stop, "+
 				"and cannot run again until it does: restart the node if this persists",
-				t.name))
+				t.name)
 		} else if failure := t.failure.Load(); failure != nil {
-			lines = append(lines,
-				fmt.Sprintf("its optional task %q failed and is being retried: %.512q", t.name, *failure))
+			lines[t.name] = fmt.Sprintf("its optional task %q failed and is being retried: %.512q", t.name, *failure)
 		}
 	}
 	return lines

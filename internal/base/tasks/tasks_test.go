@@ -6,7 +6,9 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"runtime"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -26,7 +28,8 @@ func untilCanceled(ctx context.Context) error {
 func wantProblem(t *testing.T, l *List, want string) {
 	t.Helper()
 	synctest.Wait()
-	if got := strings.Join(l.Problems(), "\n"); !strings.Contains(got, want) || (got == "") != (want == "") {
+	got := strings.Join(slices.Sorted(maps.Values(l.Problems())), "\n")
+	if !strings.Contains(got, want) || (got == "") != (want == "") {
 		t.Errorf("problems %q, want %q", got, want)
 	}
 }

@@ -1,10 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package advice rewrites messages for the user of a fleet file, who cannot give hanode flags.
+// Package advice rewrites messages for the user of a fleet file, who cannot give hanode flags. It
+// changes only what people read. A problem of status that needs more than another name brings its own
+// advice for a fleet.
 package advice
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -13,11 +16,7 @@ func MentionsFlag(message string) bool { return strings.Contains(message, "--") 
 
 // ForFleet returns a message with the keys of fleet.yaml in place of hanode's flags.
 func ForFleet(message string) string {
-	for _, phrase := range phrases {
-		message = phrase.flags.ReplaceAllString(message, phrase.file)
-	}
-
-	return flagInText.ReplaceAllStringFunc(message, func(text string) string {
+	return flagInText.ReplaceAllStringFunc(phrases.Replace(message), func(text string) string {
 		match := flagInText.FindStringSubmatch(text)
 		key := KeyOf(match[2])
 		value := match[3]
@@ -98,53 +97,28 @@ var irregularKeys = map[string]string{
 	"zone":                  "instance.tags.zone",
 }
 
-// phrases are the pieces of advice that need more than another name.
-var phrases = []struct {
-	flags *regexp.Regexp
-	file  string
-}{
-	{regexp.MustCompile(`start hanode with '--group \S+'`), "add it to models in fleet.yaml and run 'hactl apply'"},
+var phrases = strings.NewReplacer(slices.Concat(phrasePairs...)...)
+
+// phrasePairs are the parts of errors and warnings that need more than another name, each with its
+// wording for a fleet. A test checks that a message has each.
+var phrasePairs = [][]string{
 	{
-		regexp.MustCompile(`Start one with --group, or select another group with --gate-group or gate.routes`),
+		"Start one with --group, or select another group with --gate-group or gate.routes",
 		"Add it to models in fleet.yaml, or correct gate.routes there",
 	},
+	{"start every voter with --backup-to, or for a fleet ", ""},
+	{"the --restore-* options", "the keys of node.restore"},
+	{"a --group of its own", "a model of its own in fleet.yaml"},
+	{"start hanode there with another --group first", "remove the model from fleet.yaml and run 'hactl apply'"},
+	{"use --gate-listen with ", "use "},
+	{"a spare needs --gate-listen, and", "a spare"},
+	{"restart its node without --no-failover", "remove instance.tags.no_failover in fleet.yaml"},
+	{"('hanode run --instance-version ", "('version: "},
+	{"') and restart the nodes one at a time", "' in fleet.yaml) and run 'hactl apply'"},
+	{"its node with --instance-version ", "set 'version: "},
+	{" ({version} in the COMMAND of hanode run", "' in fleet.yaml ({version} in the model's command"},
 	{
-		regexp.MustCompile(`restart it with the --backup-\* settings of .*`),
-		"set backup_to in fleet.yaml, and run 'hactl apply'",
-	},
-	{regexp.MustCompile(`start every voter with --backup-to, or for a fleet `), ""},
-	{regexp.MustCompile(`the --restore-\* options`), "the keys of node.restore"},
-	{regexp.MustCompile(`give all nodes the same --profile`), "set profile in fleet.yaml, and run 'hactl apply'"},
-	{regexp.MustCompile(`--gate-advertise or --gate-listen`), "--gate-advertise"},
-	{regexp.MustCompile(`set --gate-listen to an address of this host, or set `), "correct "},
-	{regexp.MustCompile(`a --group of its own`), "a model of its own in fleet.yaml"},
-	{
-		regexp.MustCompile(`start hanode there with another --group first`),
-		"remove the model from fleet.yaml and run 'hactl apply'",
-	},
-	{regexp.MustCompile(`use --gate-listen with `), "use "},
-	{regexp.MustCompile(`a spare needs --gate-listen, and`), "a spare"},
-	{regexp.MustCompile(`--gate-protect and --gate-allow-paths`), "the model's paths, and allow_paths, in fleet.yaml"},
-	{regexp.MustCompile(`restart its node without --no-failover`), "remove --no-failover"},
-	{
-		regexp.MustCompile(`\('hanode run --instance-version (\S+)'\) and restart the nodes one at a time`),
-		"('version: $1' in fleet.yaml) and run 'hactl apply'",
-	},
-	{
-		regexp.MustCompile(`its node with --instance-version (\S+) \(\{version\} in the COMMAND of hanode run`),
-		"set 'version: $1' in fleet.yaml ({version} in the model's command",
-	},
-	{
-		regexp.MustCompile(`(running and reachable), or (replace|remove) it$`),
-		"$1, or replace the host in fleet.yaml and run 'hactl apply'",
-	},
-	{regexp.MustCompile(`add a server on another host$`), "add a host to the model in fleet.yaml"},
-	{
-		regexp.MustCompile(`(after which new connections fail): replace the file .*`),
-		"$1: run 'hactl apply', which renews the certificates that it has issued",
-	},
-	{
-		regexp.MustCompile(`issue a new one with the role gate, and replace its files`),
-		"run 'hactl apply', and copy app-gate to its host again",
+		"replace the file (it is reloaded without a restart)",
+		"run 'hactl apply', which renews the certificates that it has issued",
 	},
 }

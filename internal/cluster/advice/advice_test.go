@@ -29,7 +29,7 @@ func TestForFleet(t *testing.T) {
 		"need --gate-resume always to survive":   "need 'gate.resume: always' in fleet.yaml to survive",
 		"with --instance-canary-interval=-1s.":   "with 'instance.canary.interval: -1s' in fleet.yaml.",
 		"within --backup-timeout (1m)":           "within node.backup.timeout in fleet.yaml (1m)",
-		"fix --gate-advertise or --gate-listen":  "fix the host's address in fleet.yaml",
+		"give it a --group of its own":           "give it a model of its own in fleet.yaml",
 		"start it with --enable-sleep-mode":      "start it with --enable-sleep-mode",
 		"unrecognized arguments: --log-level 10": "unrecognized arguments: --log-level 10",
 	} {
@@ -83,6 +83,7 @@ func TestKeyOf_IsTheKeyThatTheFlagSets(t *testing.T) {
 }
 
 // textsIn returns the string literals of a Go file. Those that are joined with + are one text.
+// It leaves out advice that is followed by its own wording for a fleet.
 func textsIn(source []byte) (texts []string) {
 	var s scanner.Scanner
 	s.Init(token.NewFileSet().AddFile("", -1, len(source)), source, nil, 0)
@@ -99,6 +100,8 @@ func textsIn(source []byte) (texts []string) {
 			}
 			texts[len(texts)-1] += text
 			joins = true
+		case literal == "FixInFleet" && len(texts) > 0:
+			texts = texts[:len(texts)-1]
 		case kind != token.ADD:
 			joins = false
 		}
@@ -145,5 +148,29 @@ func TestForFleet_CoversEveryMessage(t *testing.T) {
 	}
 	if checked < 50 {
 		t.Errorf("only %d messages were rewritten: has the code moved?", checked)
+	}
+}
+
+// A reworded message must not lose its wording for a fleet.
+func TestPhrases_AreInMessages(t *testing.T) {
+	var texts []string
+	collect := func(path string, _ fs.DirEntry, err error) error {
+		if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") ||
+			filepath.Base(filepath.Dir(path)) == "advice" {
+			return err
+		}
+		source, err := os.ReadFile(path)
+		texts = append(texts, textsIn(source)...)
+		return err
+	}
+	for _, dir := range []string{"cmd", "election", "gate", "internal", "node"} {
+		if err := filepath.WalkDir(filepath.Join("../../..", dir), collect); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, pair := range advice.PhrasePairs {
+		if !slices.ContainsFunc(texts, func(text string) bool { return strings.Contains(text, pair[0]) }) {
+			t.Errorf("no message has %q", pair[0])
+		}
 	}
 }

@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/cluster/provision"
+	"github.com/hastate/hastate/internal/health/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
@@ -174,7 +174,7 @@ func (c *versionChange) isDraining(progress *pb.GetRolloutResponse, s *changingS
 	for _, shown := range progress.GetInstances() {
 		servesOld := shown.GetState() == pb.InstanceState_INSTANCE_STATE_READY &&
 			versionOf(shown.GetObserved()) == s.has
-		asks := strings.Contains(shown.GetReason(), hastate.Reason(instance.ErrRestart))
+		asks := condition.InRollout(shown) == condition.NeedsRestart
 		if shown.GetNodeId() == s.NodeID && servesOld && !asks && time.Since(s.orderedAt) < c.stepTimeout()/2 {
 			return true
 		}

@@ -19,6 +19,7 @@ import (
 	"github.com/hastate/hastate/fsm"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/cluster/recovery"
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/storage/datadir"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/transport"
@@ -151,10 +152,16 @@ func (d *Discovery) Bind(r *raft.Raft, t *transport.Transport) {
 	d.foundIndex = max(applied, r.LastIndex())
 }
 
-// Problems has a line for a failed join, a suspension, each rejected handshake and each node of
-// another cluster.
-func (d *Discovery) Problems() []string {
-	own := nonEmpty(d.JoinProblem(), d.Suspension())
+// Problems names a failed join, a suspension, each rejected handshake and each node of another
+// cluster.
+func (d *Discovery) Problems() []problem.Problem {
+	var own []problem.Problem
+	if why := d.JoinProblem(); why != "" {
+		own = append(own, problem.Problem{Code: problem.NodeNotJoined, Evidence: why})
+	}
+	if why := d.Suspension(); why != "" {
+		own = append(own, problem.Problem{Code: problem.NodeSuspended, Evidence: why})
+	}
 	return slices.Concat(own, d.handshakeProblems(), d.foreign.problems(d.cfg.Clock.Now()))
 }
 

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/health/problem"
 )
 
 const (
@@ -23,20 +24,20 @@ const (
 )
 
 // foreignNodes are the nodes of other clusters, and the former members, that this node has recently
-// met. The key is an endpoint that this node called, "from " and a calling cluster's ID, or
-// "former " and a node ID.
+// met. The key is the item of the problem: an endpoint that this node called, "from " and a calling
+// cluster's ID, or the ID of a former member.
 type foreignNodes struct {
 	mu   sync.Mutex
 	seen map[string]sighting // guarded by mu
 }
 
 type sighting struct {
-	problem string
+	problem problem.Problem
 	at      clock.Instant
 }
 
 // note records a sighting and reports whether it is new. It drops a new one if the table is full.
-func (f *foreignNodes) note(key, problem string, now clock.Instant) bool {
+func (f *foreignNodes) note(key string, p problem.Problem, now clock.Instant) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.expire(now)
@@ -47,7 +48,7 @@ func (f *foreignNodes) note(key, problem string, now clock.Instant) bool {
 	if f.seen == nil {
 		f.seen = map[string]sighting{}
 	}
-	f.seen[key] = sighting{problem: problem, at: now}
+	f.seen[key] = sighting{problem: p, at: now}
 	return !known
 }
 
@@ -62,16 +63,16 @@ func (f *foreignNodes) expire(now clock.Instant) {
 	maps.DeleteFunc(f.seen, func(_ string, s sighting) bool { return now.Sub(s.at) > foreignTTL })
 }
 
-// problems has one line for each sighting.
-func (f *foreignNodes) problems(now clock.Instant) []string {
+// problems has one for each sighting.
+func (f *foreignNodes) problems(now clock.Instant) []problem.Problem {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.expire(now)
-	var lines []string
+	var problems []problem.Problem
 	for _, key := range slices.Sorted(maps.Keys(f.seen)) {
-		lines = append(lines, f.seen[key].problem)
+		problems = append(problems, f.seen[key].problem)
 	}
-	return lines
+	return problems
 }
 
 // foreignRefusal matches the error of checkSameCluster, which release 0.1.0 words the same way.
@@ -107,25 +108,23 @@ func (d *Discovery) noteForeignAt(target endpoint, cluster string) {
 				id, id)
 		}
 	}
-	problem := fmt.Sprintf("%s, %s, responds as a node of another cluster (%.64q) and is ignored: %s",
-		target, what, cluster, fix)
-	d.noteForeign(target.String(), problem)
+	d.noteForeign(problem.New(problem.ForeignNode, problem.Subject{Item: target.String()},
+		"%s, %s, responds as a node of another cluster (%.64q) and is ignored", target, what, cluster).Fix("%s", fix))
 }
 
 // noteForeignCaller reports that another cluster expects one of its nodes at this node's address.
 func (d *Discovery) noteForeignCaller(peer greeting) {
-	d.noteForeign(
-		"from "+peer.GetClusterId(),
-		fmt.Sprintf("node %.64q at %.256q of another cluster (%.64q) expects a peer at this address and is refused: "+
-			"check its --join list and members; "+
-			"if this node was one of them and bootstrapped again on an empty disk, stop it",
-			peer.GetNodeId(), peer.GetAddress(), peer.GetClusterId()),
-	)
+	item := fmt.Sprintf("from %.64s", peer.GetClusterId())
+	d.noteForeign(problem.New(problem.ForeignNode, problem.Subject{Item: item},
+		"node %.64q at %.256q of another cluster (%.64q) expects a peer at this address and is refused",
+		peer.GetNodeId(), peer.GetAddress(), peer.GetClusterId()).
+		Fix("check its --join list and members; " +
+			"if this node was one of them and bootstrapped again on an empty disk, stop it"))
 }
 
 // noteForeign records a problem for status, and logs it if it is new.
-func (d *Discovery) noteForeign(key, problem string) {
-	if d.foreign.note(key, problem, d.cfg.Clock.Now()) {
-		d.log.Warn("found a node of another cluster; this node keeps running", "problem", problem)
+func (d *Discovery) noteForeign(p problem.Problem) {
+	if d.foreign.note(p.Item, p, d.cfg.Clock.Now()) {
+		d.log.Warn("found a node of another cluster; this node keeps running", "problem", p.String())
 	}
 }

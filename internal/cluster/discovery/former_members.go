@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/health/problem"
 )
 
 // removedAdvice is what a node says of itself after a recovery has removed it.
@@ -33,7 +34,7 @@ func (d *Discovery) checkGeneration(peer greeting) error {
 		if peer.GetGeneration() != d.cfg.Generation.Current() {
 			return errGeneration // a recovery has separated the two nodes
 		}
-		d.foreign.clear("former " + peer.GetNodeId()) // it has rejoined
+		d.foreign.clear(peer.GetNodeId()) // it has rejoined
 	}
 	if peer.GetRecovered() > peer.GetGeneration() {
 		return errGeneration // the peer knows that a recovery has removed it
@@ -56,10 +57,9 @@ func (d *Discovery) learnOfRecovery(peer greeting) {
 	// A response that refuses this node's generation has no node ID, so there is none to report.
 	peerRemoved := peer.GetGeneration() < own.Recovered() && !own.Removed()
 	if peerRemoved && peer.GetNodeId() != "" {
-		problem := fmt.Sprintf(
-			"former member %.64q at %.256q, which 'hactl recover' removed, is running and is refused: "+
-				"to rejoin, stop it, move its data directory aside, and start it with --join",
-			peer.GetNodeId(), peer.GetAddress())
-		d.noteForeign("former "+peer.GetNodeId(), problem)
+		d.noteForeign(problem.New(problem.FormerMember, problem.Subject{Item: peer.GetNodeId()},
+			"former member %.64q at %.256q, which 'hactl recover' removed, is running and is refused",
+			peer.GetNodeId(), peer.GetAddress()).
+			Fix("to rejoin, stop it, move its data directory aside, and start it with --join"))
 	}
 }

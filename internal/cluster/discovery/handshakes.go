@@ -4,7 +4,6 @@ package discovery
 
 import (
 	"context"
-	"fmt"
 	"math/rand/v2"
 	"sync"
 	"sync/atomic"
@@ -16,6 +15,7 @@ import (
 	"github.com/hastate/hastate/internal/base/neterr"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/timeralign"
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/transport"
 )
 
@@ -115,17 +115,17 @@ func (d *Discovery) checkHandshake(ctx context.Context, id raft.ServerID) {
 	}
 }
 
-// handshakeProblems has a line for each member that responds over open connections, but with which
+// handshakeProblems names each member that responds over open connections, but with which
 // new ones fail. Status reports the members that do not respond elsewhere, with their cause.
-func (d *Discovery) handshakeProblems() (lines []string) {
+func (d *Discovery) handshakeProblems() (problems []problem.Problem) {
 	configuration, _ := d.machine.Configuration()
 	for _, server := range configuration.Servers {
 		if cause, ok := d.handshakes.rejected.Load(server.ID); ok && d.cfg.Answers(server.ID) {
-			lines = append(lines, fmt.Sprintf("new TLS connections to %s fail (%.512s), "+
-				"so the next restart or network interruption separates the two nodes: "+
-				"fix their certificates and CA files first",
-				server.ID, cause))
+			problems = append(problems, problem.New(problem.HandshakeFails, problem.Subject{Node: string(server.ID)},
+				"new TLS connections to %s fail (%.512s), "+
+					"so the next restart or network interruption separates the two nodes", server.ID, cause).
+				Fix("fix their certificates and CA files first"))
 		}
 	}
-	return lines
+	return problems
 }

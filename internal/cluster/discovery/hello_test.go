@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/storage/datadir"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -301,7 +302,7 @@ func TestProblems_OtherProfile(t *testing.T) {
 		t.Fatal(err)
 	}
 	got := strings.Join(
-		n.OtherProfiles(),
+		problem.Lines(n.OtherProfiles()),
 		"; ",
 	)
 	if !strings.Contains(

@@ -3,7 +3,6 @@
 package discovery
 
 import (
-	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -11,6 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate/internal/cluster/member"
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/storage/datadir"
 )
 
@@ -96,20 +96,19 @@ func (d *Discovery) Peers() int {
 	return len(d.peers)
 }
 
-// OtherProfiles has a line for each node with a different timing profile. Nodes with shorter
+// OtherProfiles names each node with a different timing profile. Nodes with shorter
 // timeouts take a leader with longer ones for dead. It is not part of Problems, because every node
 // would report every other.
-func (d *Discovery) OtherProfiles() []string {
+func (d *Discovery) OtherProfiles() (problems []problem.Problem) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	var lines []string
 	for _, id := range slices.Sorted(maps.Keys(d.peers)) {
 		if theirs := d.peers[id].profile; theirs != "" && theirs != d.cfg.Profile {
-			lines = append(lines, fmt.Sprintf(
-				"node %s has the profile %q, this one %q: give all nodes the same --profile",
-				id, theirs, d.cfg.Profile,
-			))
+			problems = append(problems, problem.New(problem.ProfileDiffers, problem.Subject{Node: id},
+				"node %s has the profile %q, this one %q", id, theirs, d.cfg.Profile).
+				Fix("give all nodes the same --profile").
+				FixInFleet("set profile in fleet.yaml, and run 'hactl apply'"))
 		}
 	}
-	return lines
+	return problems
 }

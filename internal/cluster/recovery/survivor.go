@@ -23,6 +23,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/iolock"
 	"github.com/hastate/hastate/internal/base/neterr"
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/state/feature"
 	"github.com/hastate/hastate/internal/storage/datadir"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -58,13 +59,16 @@ type Node struct {
 	changing iolock.Mutex
 }
 
-// Problems has a line while a recovery is unfinished.
-func (n *Node) Problems() []string {
+// Problems has one while a recovery is unfinished.
+func (n *Node) Problems() []problem.Problem {
 	if _, leader := n.Raft.LeaderWithID(); leader != "" || !n.Generation.Pending() || n.Generation.Removed() {
 		return nil
 	}
-	return []string{"it is waiting for a recovery to finish: if 'hactl recover' was interrupted, run it again; " +
-		"if the other members have a leader, replace this one"}
+	return []problem.Problem{
+		problem.New(problem.RecoveryUnfinished, problem.Subject{}, "it is waiting for a recovery to finish").
+			Fix("if 'hactl recover' was interrupted, run it again; " +
+				"if the other members have a leader, replace this one"),
+	}
 }
 
 // Inspect describes this node.

@@ -5,13 +5,13 @@
 package replicalag
 
 import (
-	"fmt"
 	"time"
 
 	"github.com/hashicorp/raft"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -85,14 +85,13 @@ func (m Meter) ownLag(self raft.ServerID, members []*pb.Member, now clock.Instan
 
 // Problems names the off-site replicas that are too far behind. Those that do not respond have
 // their own line in status.
-func Problems(replicas []*pb.ReplicaLag, responds func(node string) bool) []string {
-	var out []string
+func Problems(replicas []*pb.ReplicaLag, responds func(node string) bool) []problem.Problem {
+	var out []problem.Problem
 	for _, r := range replicas {
 		if r.GetOffSiteZone() != "" && r.GetMs() >= clock.Millis(maxLag) && responds(r.GetNodeId()) {
-			out = append(out, fmt.Sprintf(
-				"off-site replica %s is %d s behind: check its disk and its link to the main site",
-				r.GetNodeId(), r.GetMs()/1000,
-			))
+			out = append(out, problem.New(problem.ReplicaBehind, problem.Subject{Node: r.GetNodeId()},
+				"off-site replica %s is %d s behind", r.GetNodeId(), r.GetMs()/1000).
+				Fix("check its disk and its link to the main site"))
 		}
 	}
 	return out

@@ -17,16 +17,19 @@ import (
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/hanode/config"
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/process/child"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // nextStartEvery is how often a node looks whether the files of its next start have changed.
 const nextStartEvery = 10 * time.Second
 
-// Problems implements node.Config.Problems.
-func (r *Reloader) Problems() []string {
+// Problems implements node.Config.ProblemDetails.
+func (r *Reloader) Problems() []*pb.Problem {
 	if why := r.nextStart.Load(); why != nil {
-		return []string{"it would not start again, as after a reboot: " + *why}
+		return []*pb.Problem{problem.New(problem.RestartWouldFail, problem.Subject{},
+			"it would not start again, as after a reboot: %s", *why).Proto()}
 	}
 	return nil
 }

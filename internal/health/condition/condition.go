@@ -50,6 +50,8 @@ const (
 	OnDemand Code = "on-demand"
 	// Unfenced means that it is READY, but cannot take over because it could not be fenced.
 	Unfenced Code = "unfenced"
+	// NeedsRestart means that only whoever starts it can give it the model that it should have.
+	NeedsRestart Code = "needs-restart"
 	// NodeSilent means that its node does not respond. It is only in responses, never in the log.
 	NodeSilent Code = "node-silent"
 )
@@ -85,6 +87,14 @@ func OfCandidate(response *pb.CanvassResponse) Code {
 		return Code(response.GetCode())
 	}
 	return FromText(response.GetState(), response.GetReason())
+}
+
+// InRollout returns the code of an instance in the progress of a rollout.
+func InRollout(shown *pb.InstanceModel) Code {
+	if shown != nil && shown.Code != nil {
+		return Code(shown.GetCode())
+	}
+	return FromText(shown.GetState(), shown.GetReason())
 }
 
 // SpareState returns the state in the record of a spare, or "" for another instance.

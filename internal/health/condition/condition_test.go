@@ -27,6 +27,7 @@ var released = []struct {
 	{ready, "wrong answers: they are empty, also after a restart", StillWrong},
 	{ready, "it cannot be fenced: demote failed and is retried", Unfenced},
 	{ready, "no model is in memory; the server loads one on demand", OnDemand},
+	{ready, "the model server must be restarted with m:v2", NeedsRestart},
 	{warm, "sleeping standby: the model server wakes on promotion", Asleep},
 	{warm, "cold standby: the model server starts on promotion", Cold},
 	{loading, "restarting: its first request has not finished, and gets 10m0s to compile kernels", WarmingUp},

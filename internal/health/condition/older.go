@@ -22,6 +22,8 @@ const (
 	onDemandText     = "no model is in memory; the server loads one on demand"
 	asleepText       = "sleeping standby: the model server wakes on promotion"
 	coldText         = "cold standby: the model server starts on promotion"
+	needsRestartText = "the model server must be restarted"
+	offSitePrefix    = "the instance is off-site: "
 	nodeSilentText   = "its node does not answer"
 )
 
@@ -38,6 +40,8 @@ func FromText(state pb.InstanceState, reason string) Code {
 		return WrongAnswers
 	case strings.HasPrefix(reason, unfencedPrefix):
 		return Unfenced
+	case strings.Contains(reason, needsRestartText):
+		return NeedsRestart
 	case ready && strings.Contains(reason, onDemandText):
 		return OnDemand
 	case warm && reason == asleepText:
@@ -67,6 +71,11 @@ func spareStateFromText(reason string) string {
 	return state
 }
 
+// IsOffSite reports whether a node of any release says that a standby waits at another site.
+func IsOffSite(standby *pb.IneligibleStandby) bool {
+	return standby.GetOffSite() || strings.HasPrefix(standby.GetReason(), offSitePrefix)
+}
+
 // ForOlderNodes returns a reason in which a node without codes finds this one. It adds the words
 // that such a node looks for, unless the reason has them.
 func ForOlderNodes(code Code, state pb.InstanceState, reason string) string {
@@ -88,6 +97,8 @@ func ForOlderNodes(code Code, state pb.InstanceState, reason string) string {
 		return restartingPrefix + ": " + reason
 	case code == WarmingUp:
 		return warmingUpText + ": " + reason
+	case code == NeedsRestart:
+		return needsRestartText + ": " + reason
 	case code == OnDemand:
 		return onDemandText
 	case code == Asleep:

@@ -4,7 +4,6 @@ package problem
 
 import (
 	"cmp"
-	"net"
 	"slices"
 	"strings"
 
@@ -25,12 +24,20 @@ func In(status *pb.StatusResponse) Cluster {
 	c := Cluster{status: status, hostOf: map[string]string{}}
 	hosts := map[string]bool{}
 	for _, m := range status.GetMembers() {
-		host, _, _ := net.SplitHostPort(m.GetAddress()) // addresses are validated when members join
+		host := withoutPort(m.GetAddress())
 		c.hostOf[m.GetNodeId()] = host
 		hosts[host] = true
 	}
 	c.oneMachine = len(hosts) < 2
 	return c
+}
+
+// withoutPort returns the host of a member's address. Package net is off limits for pure decisions.
+func withoutPort(address string) string {
+	if i := strings.LastIndex(address, ":"); i >= 0 {
+		address = address[:i]
+	}
+	return strings.Trim(address, "[]")
 }
 
 // machine returns what a subject shares with the others that fail together with it.

@@ -20,6 +20,7 @@
 package problem
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -129,7 +130,7 @@ func (p Problem) Proto() *pb.Problem {
 // FromProto undoes Proto.
 func FromProto(message *pb.Problem) Problem {
 	p := Problem{
-		Code: Code(message.GetCode()),
+		Code: cmp.Or(Code(message.GetCode()), Other),
 		Subject: Subject{
 			Host:  message.GetHost(),
 			Node:  message.GetNodeId(),

@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/hastate/hastate/internal/base/build"
+	"github.com/hastate/hastate/internal/health/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -50,6 +51,9 @@ var (
 	descStandbys = desc("hastate_group_eligible_standbys", "Standbys that could take over now. Only on the leader.",
 		"group")
 	descProblems = desc("hastate_status_problems", "Problems that hactl status reports. Only on the leader.")
+	descProblem  = desc("hastate_status_problem",
+		"Problems that hactl status reports with this code and subject. Only on the leader.",
+		"code", "host", "node_id", "group", "key")
 )
 
 // Status is a prometheus.Collector for the figures of hactl status. All exported fields are
@@ -73,7 +77,7 @@ type Status struct {
 func (*Status) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
 		descBuild, descNode, descVoters, descReachable, descTolerance, descPeer, descLagEntries, descLagSeconds,
-		descStandbys, descProblems,
+		descStandbys, descProblems, descProblem,
 	} {
 		ch <- d
 	}
@@ -113,7 +117,15 @@ func (s *Status) Collect(ch chan<- prometheus.Metric) {
 		}
 	}
 	if leads {
-		gauge(descProblems, float64(len(st.GetProblems())))
+		problems := problem.Of(st)
+		gauge(descProblems, float64(len(problems)))
+		counts := map[[5]string]float64{}
+		for _, p := range problems {
+			counts[[...]string{p.GetCode(), p.GetHost(), p.GetNodeId(), p.GetGroup(), p.GetKey()}]++
+		}
+		for labels, count := range counts {
+			gauge(descProblem, count, labels[:]...)
+		}
 		for _, standbys := range st.GetStandbys() {
 			gauge(descStandbys, float64(standbys.GetEligible()), standbys.GetGroup())
 		}

@@ -26,8 +26,11 @@ func TestStatus(t *testing.T) {
 				return &pb.StatusResponse{
 					AppliedIndex: 100,
 					Quorum:       &pb.Quorum{Voters: 5, Reachable: 4, CanLose: 1},
-					Problems:     []string{"a", "b"},
-					Standbys:     []*pb.Standbys{{Group: "chat", Eligible: 2}},
+					ProblemDetails: []*pb.Problem{
+						{Code: "disk-full", Host: "a", NodeId: "n1", Related: []*pb.Problem{{Code: "node-behind"}}},
+						{Code: "no-standby", Group: "chat"},
+					},
+					Standbys: []*pb.Standbys{{Group: "chat", Eligible: 2}},
 					Members: []*pb.Member{
 						{NodeId: "n1", Reachable: true},
 						{NodeId: "ahead", Reachable: true, AppliedIndex: 101},
@@ -51,6 +54,9 @@ func TestStatus(t *testing.T) {
 			`hastate_peer_lag_entries{peer="ahead"}`:        0,
 			`hastate_peer_lag_seconds{peer="ahead"}`:        0,
 			`hastate_peer_lag_entries{peer="new"}`:          metrictest.Absent,
+
+			`hastate_status_problem{code="disk-full",group="",host="a",key="",node_id="n1"}`:   1,
+			`hastate_status_problem{code="no-standby",group="chat",host="",key="",node_id=""}`: 1,
 		})
 		metrictest.Scrape(t, s)
 		if asked != 1 {

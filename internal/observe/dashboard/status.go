@@ -6,6 +6,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/observe/describe"
 	"github.com/hastate/hastate/internal/security/auth"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -29,7 +30,7 @@ type statusView struct {
 	Headline string
 	Advice   string
 	// Causes are the problems that get a line.
-	Causes []string
+	Causes []*pb.Problem
 	Cards  []groupView
 	Caller auth.Principal
 	// Locked says why the buttons are disabled. It is empty if they are not.
@@ -120,7 +121,7 @@ func newStatusView(st *pb.StatusResponse) statusView {
 		})
 	}
 	v.ClientGates, v.IdleGates = splitIdle(v.ClientGates)
-	v.Causes = describe.Causes(st)
+	v.Causes = problem.Of(st)
 	var down []string
 	for _, g := range st.GetGroups() {
 		card := newGroupView(g, st)
@@ -144,7 +145,7 @@ func newStatusView(st *pb.StatusResponse) statusView {
 	case len(down) > 1:
 		v.Level = bad
 		v.Headline = describe.Count(len(down), "group") + " have no serving primary"
-	case len(st.GetProblems()) > 0:
+	case len(v.Causes) > 0:
 		v.Level = warning
 		v.Headline = describe.Count(len(v.Causes), "problem")
 		if len(v.Cards) > 0 {

@@ -11,7 +11,6 @@ import (
 	"strings"
 
 	"github.com/hastate/hastate/internal/health/condition"
-	"github.com/hastate/hastate/internal/health/usable"
 	"github.com/hastate/hastate/internal/primary/spare"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -34,7 +33,7 @@ type Server struct {
 	Host string
 	// Name is its node's ID, without the host in front.
 	Name string
-	// Status is Serving, "standby", "unreachable", "failing", "stalled", or the instance's state.
+	// Status is Serving, "standby", "unreachable", "ejected", "failing", or the instance's state.
 	Status string
 	// Why may explain Status.
 	Why string
@@ -145,7 +144,6 @@ func NewPool(g *pb.Group, st *pb.StatusResponse) (p Pool) {
 				s.Share = fmt.Sprintf("%.0f%%", 100*float64(s.Load.GetRequests())/float64(requests))
 			}
 			s.Status = InstanceState(s.Instance)
-			code := condition.Of(s.Instance)
 			ready := s.GetState() == pb.InstanceState_INSTANCE_STATE_READY
 			// A primary keeps its lease through these for a while.
 			unusable := s.GetState() == pb.InstanceState_INSTANCE_STATE_FAILED ||
@@ -155,13 +153,10 @@ func NewPool(g *pb.Group, st *pb.StatusResponse) (p Pool) {
 			case !m.GetReachable() && s.Load == nil:
 				s.Status = "unreachable"
 				s.Why = ""
+			case ready && condition.Of(s.Instance).Ejects():
+				s.Status = "ejected"
 			case id == state.Holder && st.GetFailingPrimaries()[g.GetName()] != "":
 				s.Status = "failing"
-			case ready && (code == condition.WrongAnswers || code == condition.StillWrong):
-				s.Status = "failing"
-			case ready && code.Ejects():
-				s.Status = "stalled"
-				s.Why = strings.TrimPrefix(s.Why, usable.StalledPrefix)
 			case s.Load.GetInPool(), id == state.Holder && state.Phase == Serving && !unusable:
 				s.Status = Serving
 				p.Serving++

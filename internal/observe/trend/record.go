@@ -46,7 +46,7 @@ func (r *Record) Group(name string) *pb.GetTrendResponse {
 	return r.groups[name]
 }
 
-// ProblemStarts returns when the current problems began, in Unix milliseconds by problem.Key.
+// ProblemStarts returns when the current problems began, in Unix milliseconds by problem.Cluster.ID.
 func (r *Record) ProblemStarts() map[string]int64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -76,8 +76,12 @@ func (r *Record) add(st *pb.StatusResponse, now time.Time, inherit func(group st
 
 	// The status has the earliest start that any voter knows, this one included.
 	starts := map[string]int64{}
-	for _, line := range st.GetProblems() {
-		starts[problem.OlderID(line)] = cmp.Or(st.GetProblemSinceUnixMs()[line], now.UnixMilli())
+	cluster := problem.In(st)
+	for _, cause := range problem.Of(st) {
+		for _, p := range append([]*pb.Problem{cause}, cause.GetRelated()...) {
+			id := cluster.ID(problem.FromProto(p))
+			starts[id] = cmp.Or(starts[id], p.GetSinceUnixMs(), now.UnixMilli())
+		}
 	}
 
 	r.mu.Lock()

@@ -4,6 +4,7 @@ package trend
 
 import (
 	"context"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -25,32 +26,39 @@ type Sampler struct {
 	Status func(context.Context) (*pb.StatusResponse, error)
 	// Fetch returns another node's record of a group.
 	Fetch func(ctx context.Context, nodeID, group string) (*pb.GetTrendResponse, error)
+	// Logger gets a line when a problem begins and when it ends.
+	Logger *slog.Logger
 }
 
 // Run takes samples until ctx ends.
 func (s Sampler) Run(ctx context.Context) error {
+	changes := &problemLog{logger: s.Logger}
 	for delay := firstDelay; retry.Sleep(ctx, delay) == nil; delay = Interval {
-		s.sample(ctx)
+		if status := s.sample(ctx); status != nil {
+			changes.update(status)
+		}
 	}
 	return nil
 }
 
-func (s Sampler) sample(ctx context.Context) {
+// sample records the status and returns it, or returns nil.
+func (s Sampler) sample(ctx context.Context) *pb.StatusResponse {
 	voters := slices.DeleteFunc(slices.Clone(s.Members()), func(m *pb.Member) bool {
 		return m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER
 	})
 	if !slices.ContainsFunc(voters, func(m *pb.Member) bool { return m.GetNodeId() == s.NodeID }) {
 		s.Record.clear()
-		return
+		return nil
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, Interval)
 	defer cancel()
 	status, err := s.Status(ctx)
 	if err != nil {
-		return // the plots show a gap
+		return nil // the plots show a gap
 	}
 	s.Record.add(status, time.Now(), func(group string) *pb.GetTrendResponse { return s.longest(ctx, voters, group) })
+	return status
 }
 
 // longest returns the longest record that another voter has of a group, or nil.

@@ -17,6 +17,7 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/primary/spare"
+	"github.com/hastate/hastate/internal/state/cause"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -36,7 +37,7 @@ const byOperator = "operator"
 // the best candidate, and the error says where primaryship is.
 func (c *Coordinator) Switchover(ctx context.Context, req *pb.SwitchoverRequest) (*pb.Transition, error) {
 	reason := byOperator + ": " + cmp.Or(req.GetReason(), "switchover")
-	m := move{to: req.GetTo(), reason: reason, by: byOperator, reservesSpare: !spare.StepsBack(reason)}
+	m := move{to: req.GetTo(), reason: reason, by: byOperator, reservesSpare: !cause.StepsBack(reason)}
 	return c.moveTo(ctx, groupName(req.GetGroup()), m)
 }
 
@@ -220,7 +221,7 @@ func (c *Coordinator) fence(ctx context.Context, o *order, g *pb.Group, reason, 
 	if drain == 0 {
 		drain = DefaultDrain
 	}
-	if spare.StepsBack(reason) {
+	if cause.StepsBack(reason) {
 		drain = max(drain, spare.DrainTime)
 	}
 	if !o.commit() {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/health/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -42,6 +43,7 @@ type (
 	// evLoadFailed reports that the instance could not load a model.
 	evLoadFailed struct {
 		digest string
+		code   condition.Code
 		why    string
 	}
 	// evRecord carries a committed record of the group, from the local state or from Granted.

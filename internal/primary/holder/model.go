@@ -15,6 +15,7 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/health/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
@@ -38,6 +39,15 @@ func (m *machine) promotionModel() *pb.ModelRef {
 		}
 	}
 	return m.record.GetDesiredModel()
+}
+
+// loadFailed returns the event for a load that has failed with err.
+func loadFailed(want *pb.ModelRef, err error) evLoadFailed {
+	event := evLoadFailed{digest: want.GetDigest(), why: hastate.Reason(err)}
+	if errors.Is(err, instance.ErrRestart) {
+		event.code = condition.NeedsRestart
+	}
+	return event
 }
 
 func (e evLoadFailed) apply(m *machine, _ clock.Instant) { m.loadFailure = e }
@@ -157,7 +167,7 @@ func (l *loop) keepModel(ctx context.Context) {
 
 		// The load has failed.
 		l.log.Warn("cannot load the desired model", "model", want.GetDigest(), "error", err)
-		l.send(ctx, evLoadFailed{digest: want.GetDigest(), why: hastate.Reason(err)})
+		l.send(ctx, loadFailed(want, err))
 		// Report the failure to a rollout that waits for this load. If the server only needs a
 		// restart, let the rollout wait for that instead, until its step times out.
 		if !errors.Is(err, instance.ErrRestart) {
@@ -264,7 +274,7 @@ func (l *loop) switchModel(ctx context.Context, want *pb.ModelRef) error {
 // so that the server takes no request that the restart would cut. It stops waiting if the group
 // loses its primary.
 func (l *loop) awaitRestart(ctx context.Context, want *pb.ModelRef, why error, stillNeeded func(Snapshot) bool) {
-	l.send(ctx, evLoadFailed{digest: want.GetDigest(), why: hastate.Reason(why)})
+	l.send(ctx, loadFailed(want, why))
 	ctx, cancel := context.WithTimeout(ctx, restartPatience)
 	defer cancel()
 	l.awaitSnapshot(ctx, func(snap Snapshot) bool {

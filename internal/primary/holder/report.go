@@ -3,7 +3,6 @@
 package holder
 
 import (
-	"cmp"
 	"context"
 	"time"
 
@@ -167,7 +166,11 @@ func (l *loop) instanceRecord() *pb.Instance {
 	// What the holder knows against the instance takes precedence over the instance's own reason.
 	code := codeOf(m.status)
 	reason := m.status.Reason
-	if why := cmp.Or(m.whyUnable(), m.whyLacksModel()); why != "" {
+	if why := m.whyLacksModel(); why != "" {
+		code = m.loadFailure.code
+		reason = why
+	}
+	if why := m.whyUnable(); why != "" {
 		code = condition.None
 		reason = why
 	}

@@ -23,6 +23,7 @@ import (
 	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/base/timeralign"
 	"github.com/hastate/hastate/internal/cluster/discovery"
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/primary/holder"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -242,26 +243,25 @@ func connect(ctx context.Context, address string) error {
 	return err
 }
 
-// Problems has a line for each route whose last check failed.
-func (c *Checker) Problems() []string {
-	var lines []string
+// Problems names each route whose last check failed.
+func (c *Checker) Problems() (problems []problem.Problem) {
 	for _, r := range c.neededRoutes() {
 		switch failure := c.routes.get(r).failure; {
 		case failure == "":
 		case r.node == c.NodeID:
-			lines = append(lines, fmt.Sprintf("its gate cannot connect to the ready model server of group %s at %s "+
-				"(%s), so clients get 503 while it is the primary: "+
-				"set --instance-address to where the server listens",
-				r.group, r.address, failure))
+			problems = append(problems, problem.New(problem.ServerUnreachable, problem.Server(r.group, r.node),
+				"its gate cannot connect to the ready model server of group %s at %s (%s), "+
+					"so clients get 503 while it is the primary", r.group, r.address, failure).
+				Fix("set --instance-address to where the server listens"))
 		default:
-			lines = append(lines, fmt.Sprintf("its gate cannot connect to the gate of %s at %s (%s), "+
-				"so its clients get 503 while %s is the primary: "+
-				"fix --gate-advertise or --gate-listen on %s, or the firewall",
-				r.node, r.address, failure, r.node,
-				r.node))
+			problems = append(problems, problem.New(problem.GateUnreachable, problem.Subject{Node: r.node},
+				"its gate cannot connect to the gate of %s at %s (%s), so its clients get 503 while %s is the primary",
+				r.node, r.address, failure, r.node).
+				Fix("fix --gate-advertise or --gate-listen on %s, or the firewall", r.node).
+				FixInFleet("fix the host's address in fleet.yaml on %s, or the firewall", r.node))
 		}
 	}
-	return lines
+	return problems
 }
 
 // CheckInstance checks the route to the local instance of a group.

@@ -4,7 +4,6 @@ package spare
 
 import (
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/hastate/hastate/instance"
@@ -37,15 +36,8 @@ const (
 
 var states = []string{Untested, Testing, StandingBy, Unavailable, Waiting, Starting, Serving, Leaving, Failed}
 
-const (
-	// ReasonStepsBack is the reason of a switchover from a spare that is leaving.
-	ReasonStepsBack = "the spare steps back"
-	// DrainTime is how long such a switchover waits for running requests.
-	DrainTime = 10 * time.Minute
-)
-
-// StepsBack reports whether the recorded reason of a switchover is ReasonStepsBack.
-func StepsBack(reason string) bool { return strings.HasSuffix(reason, ReasonStepsBack) }
+// DrainTime is how long the switchover from a spare that is leaving waits for running requests.
+const DrainTime = 10 * time.Minute
 
 // Describe returns the reason of a spare's instance. Older nodes parse it.
 func Describe(spare *pb.Spare) string {

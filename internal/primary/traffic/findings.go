@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/hastate/hastate/internal/health/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -29,7 +30,7 @@ var advice = map[string]string{
 
 // Findings says which groups and keys had most of their requests refused or abandoned. rows are the
 // last minute of all gates.
-func Findings(rows []*pb.OutcomeCount) (problems, warnings []string) {
+func Findings(rows []*pb.OutcomeCount) (problems []problem.Problem, warnings []string) {
 	var f findings
 
 	// Anyone can send requests without a valid key, so they are judged apart from the rest.
@@ -44,12 +45,12 @@ func Findings(rows []*pb.OutcomeCount) (problems, warnings []string) {
 	anyServed := slices.ContainsFunc(known, func(row *pb.OutcomeCount) bool { return row.GetOutcome() == Served })
 	byGroup := splitBy(known, (*pb.OutcomeCount).GetGroup)
 	if !anyServed && total(stray) >= total(known) {
-		f.judge("to this cluster", stray)
+		f.judge(problem.Subject{}, "to this cluster", stray)
 	} else {
 		// A group that gets no other requests may have an application with an outdated key.
 		for group, own := range splitBy(stray, (*pb.OutcomeCount).GetGroup) {
 			if group != "" && byGroup[group] == nil && mostlyUnserved(own) {
-				f.warnings = append(f.warnings, describe("for group "+group, own))
+				f.warnings = append(f.warnings, describe(problem.Subject{Group: group}, "for group "+group, own).String())
 			}
 		}
 	}
@@ -57,7 +58,7 @@ func Findings(rows []*pb.OutcomeCount) (problems, warnings []string) {
 	// A key gets a line only for requests that the line of no group explains.
 	var rest []*pb.OutcomeCount
 	for group, own := range byGroup {
-		if group == "" || !f.judge("for group "+group, own) {
+		if group == "" || !f.judge(problem.Subject{Group: group}, "for group "+group, own) {
 			rest = append(rest, own...)
 		} else if mayBeHealthy(own) {
 			rest = append(rest, ofTroubledKeys(own)...) // a warning does not explain a problem
@@ -68,33 +69,33 @@ func Findings(rows []*pb.OutcomeCount) (problems, warnings []string) {
 		switch {
 		case !mostlyUnserved(allOfKey[key]):
 		case key != "":
-			f.judge(fmt.Sprintf("with key %q", key), own)
+			f.judge(problem.Subject{Key: key}, fmt.Sprintf("with key %q", key), own)
 		case !anyServed:
-			f.judge("without a key", own)
+			f.judge(problem.Subject{Item: "no key"}, "without a key", own)
 		}
 	}
 
-	slices.Sort(f.problems)
+	slices.SortFunc(f.problems, func(a, b problem.Problem) int { return cmp.Compare(a.Evidence, b.Evidence) })
 	slices.Sort(f.warnings)
 	return f.problems, f.warnings
 }
 
 type findings struct {
-	problems []string
+	problems []problem.Problem
 	warnings []string
 }
 
 // judge adds a line if most requests of a subject were refused or abandoned, and reports whether it
 // has.
-func (f *findings) judge(subject string, rows []*pb.OutcomeCount) bool {
+func (f *findings) judge(subject problem.Subject, which string, rows []*pb.OutcomeCount) bool {
 	if !mostlyUnserved(rows) {
 		return false
 	}
-	line := describe(subject, rows)
+	p := describe(subject, which, rows)
 	if mayBeHealthy(rows) {
-		f.warnings = append(f.warnings, line)
+		f.warnings = append(f.warnings, p.String())
 	} else {
-		f.problems = append(f.problems, line)
+		f.problems = append(f.problems, p)
 	}
 	return true
 }
@@ -116,16 +117,17 @@ func ofTroubledKeys(rows []*pb.OutcomeCount) (troubled []*pb.OutcomeCount) {
 	return troubled
 }
 
-// describe returns the line for a subject.
-func describe(subject string, rows []*pb.OutcomeCount) string {
+// describe returns the problem of a subject. which names its requests.
+func describe(subject problem.Subject, which string, rows []*pb.OutcomeCount) problem.Problem {
 	lost := unserved(rows)
 	reason := mostFrequent(lost, (*pb.OutcomeCount).GetReason)
 	detail := fmt.Sprintf("%d of %d in the last minute", total(lost), total(rows))
 	if len(splitBy(rows, (*pb.OutcomeCount).GetKey)) > 1 {
 		detail += fmt.Sprintf(", above all with key %q", mostFrequent(lost, (*pb.OutcomeCount).GetKey))
 	}
-	return fmt.Sprintf("most requests %s were refused or abandoned (%s): %s",
-		subject, detail, cmp.Or(advice[reason], "see the gate's log"))
+	return problem.New(problem.RequestsUnserved, subject,
+		"most requests %s were refused or abandoned (%s)", which, detail).
+		Fix("%s", cmp.Or(advice[reason], "see the gate's log"))
 }
 
 func mostFrequent(rows []*pb.OutcomeCount, field func(*pb.OutcomeCount) string) string {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/hastate/hastate/internal/health/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -38,7 +39,8 @@ func TestFindings(t *testing.T) {
 		isOnly := func(lines []string, want string) bool {
 			return len(lines) == min(1, len(want)) && strings.Contains(strings.Join(lines, ""), want)
 		}
-		if problems, warnings := Findings(rows); !isOnly(problems, c.problem) || !isOnly(warnings, c.warning) {
+		problems, warnings := Findings(rows)
+		if !isOnly(problem.Lines(problems), c.problem) || !isOnly(warnings, c.warning) {
 			t.Errorf("%s: problems %q, warnings %q", name, problems, warnings)
 		}
 	}

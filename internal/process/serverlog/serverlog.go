@@ -5,7 +5,6 @@
 package serverlog
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/health/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -57,7 +57,7 @@ type Log struct {
 	mu        sync.Mutex
 	history   History
 	inService bool
-	// crashes are those that Problem counts. A reload forgets them, since it may bring the fix.
+	// crashes are those that Problems counts. A reload forgets them, since it may bring the fix.
 	crashes []Event
 }
 
@@ -76,7 +76,7 @@ func (l *Log) Stopped(reason string) {
 	l.exited(Stopped, reason)
 }
 
-// Crashed records any other exit. wasUp is false for a failed start, which Problem does not count:
+// Crashed records any other exit. wasUp is false for a failed start, which Problems does not count:
 // status reports that for as long as it lasts.
 func (l *Log) Crashed(reason string, wasUp bool) {
 	l.mu.Lock()
@@ -164,21 +164,20 @@ func (l *Log) Adopt(history History) {
 	l.history = history
 }
 
-// CrashProblem returns how the Problem of a group's server begins.
-func CrashProblem(group string) string {
-	return "its model server of group " + group + " has crashed"
-}
-
-// Problem describes repeated crashes, or is empty.
-func (l *Log) Problem(group string) string {
+// Problems has one if the server of a group on a node has crashed repeatedly.
+func (l *Log) Problems(group, node string) []problem.Problem {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.crashes = slices.DeleteFunc(l.crashes, func(e Event) bool { return time.Since(e.At) >= crashWindow })
 	if len(l.crashes) < repeatedCrashes {
-		return ""
+		return nil
 	}
-	return fmt.Sprintf("%s %d times in the last hour (most recently: %s): check its log, and 'hactl history %s'",
-		CrashProblem(group), len(l.crashes), l.crashes[len(l.crashes)-1].Reason, group)
+	p := problem.New(problem.ServerCrashLoop, problem.Server(group, node),
+		"its model server of group %s has crashed %d times in the last hour (most recently: %s)",
+		group, len(l.crashes), l.crashes[len(l.crashes)-1].Reason).
+		Fix("check its log, and 'hactl history %s'", group)
+	p.Since = l.crashes[0].At
+	return []problem.Problem{p}
 }
 
 // Uptime summarizes the history for status.

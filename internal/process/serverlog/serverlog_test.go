@@ -55,17 +55,17 @@ func TestProblem_IsThreeCrashesInAnHour(t *testing.T) {
 			log.Crashed("no such file", false)
 		}
 		for i := range 3 {
-			if problem := log.Problem("chat"); problem != "" {
+			if problem := log.Problems("chat", "n1"); problem != nil {
 				t.Errorf("after %d crashes: %s", i, problem)
 			}
 			wait.Elapse(20 * time.Minute)
 			log.Crashed("exit code 1", true)
 		}
-		if problem := log.Problem("chat"); !strings.Contains(problem, "crashed 3 times") {
-			t.Errorf("after 3 crashes: %q", problem)
+		if got := log.Problems("chat", "n1"); len(got) != 1 || !strings.Contains(got[0].Evidence, "crashed 3 times") {
+			t.Errorf("after 3 crashes: %q", got)
 		}
 		wait.Elapse(20 * time.Minute)
-		if problem := log.Problem("chat"); problem != "" {
+		if problem := log.Problems("chat", "n1"); problem != nil {
 			t.Errorf("an hour after the first crash: %s", problem)
 		}
 		if events := len(log.History().Events); events != MaxEvents {

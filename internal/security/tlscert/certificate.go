@@ -14,6 +14,7 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -243,6 +244,9 @@ func lastExpiry(chains [][]*x509.Certificate) time.Time {
 	}
 	return last
 }
+
+// Name returns the name of the certificate's file, without its directory.
+func (c *Certificate) Name() string { return filepath.Base(c.files.Cert) }
 
 // Problems lists why peers reject the certificate at that time, or soon will.
 func (c *Certificate) Problems(now time.Time) []string {

@@ -60,6 +60,12 @@ const PromptText = "longer than a prompt may take"
 // MayBePrompt reports whether a stored reason has PromptText.
 func MayBePrompt(reason string) bool { return strings.Contains(reason, PromptText) }
 
+// StepsBackText ends the reason of a switchover from a spare that is leaving.
+const StepsBackText = "the spare steps back"
+
+// StepsBack reports whether a stored reason has StepsBackText.
+func StepsBack(reason string) bool { return strings.HasSuffix(reason, StepsBackText) }
+
 var exact = map[string]Cause{
 	NodeStoppingText: NodeStopping, NodeEndedText: NodeEnded, NodeRestartedText: NodeRestarted,
 	NotRenewedText: NotRenewed, RestoredText: Restored, RecoveredText: Recovered,

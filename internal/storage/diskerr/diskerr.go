@@ -48,5 +48,8 @@ func Remedy(err error) string {
 	return ""
 }
 
+// IsFull reports whether err comes from a full disk or an exhausted quota.
+func IsFull(err error) bool { return Remedy(err) == fixSpace }
+
 // FromHost reports whether err comes from permissions or a resource limit, not from the data.
 func FromHost(err error) bool { return Remedy(err) != "" }

@@ -46,9 +46,10 @@ func run(dir string) error {
 	cfg := node.Config{
 		NodeID: "n1", DataDir: filepath.Join(dir, "data"), Listen: "127.0.0.1:0", Advertise: "", HTTPListen: "127.0.0.1:0", APIListen: "127.0.0.1:0", PProf: true,
 		BootstrapExpect: 1, Join: []string{}, Replica: false, FleetRevision: nil, DeadVoterTimeout: time.Hour, LogStore: node.LogStoreBolt, Profile: election.Lan,
-		Problems:  func() []string { return nil },
-		Snapshot:  node.SnapshotPolicy{Interval: time.Minute, Threshold: 100, Trailing: 100, LogBytes: 64 << 20},
-		ServerTLS: cert.Mutual(), ClientTLS: cert.Mutual(), AllowPlaintext: false, Certificates: []*node.Certificate{cert},
+		Problems:       func() []string { return nil },
+		ProblemDetails: func() []*pb.Problem { return nil },
+		Snapshot:       node.SnapshotPolicy{Interval: time.Minute, Threshold: 100, Trailing: 100, LogBytes: 64 << 20},
+		ServerTLS:      cert.Mutual(), ClientTLS: cert.Mutual(), AllowPlaintext: false, Certificates: []*node.Certificate{cert},
 		Backup:  node.BackupConfig{To: filepath.Join(dir, "backups"), Every: "1h", Keep: 3, MaxAge: time.Hour, Timeout: time.Minute, Recipients: nil},
 		Restore: node.RestoreConfig{From: "", Cluster: "", IdentityFile: "", IfExists: false, Ignore: ""},
 		S3:      node.S3Config{Endpoint: "", Region: "", CAFile: "", Addressing: "", CredentialsFile: ""},

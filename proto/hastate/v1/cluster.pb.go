@@ -1305,7 +1305,9 @@ type IneligibleStandby struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	// The cause and the remedy.
-	Reason        string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	// True if it is meant to wait, because it is at another site. Releases up to 0.6.0 do not set it.
+	OffSite       bool `protobuf:"varint,3,opt,name=off_site,json=offSite,proto3" json:"off_site,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1352,6 +1354,13 @@ func (x *IneligibleStandby) GetReason() string {
 		return x.Reason
 	}
 	return ""
+}
+
+func (x *IneligibleStandby) GetOffSite() bool {
+	if x != nil {
+		return x.OffSite
+	}
+	return false
 }
 
 type ListMembersRequest struct {
@@ -2873,10 +2882,11 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"ModesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"D\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"_\n" +
 	"\x11IneligibleStandby\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"A\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x19\n" +
+	"\boff_site\x18\x03 \x01(\bR\aoffSite\"A\n" +
 	"\x12ListMembersRequest\x12+\n" +
 	"\x05level\x18\x01 \x01(\x0e2\x15.hastate.v1.ReadLevelR\x05level\"t\n" +
 	"\x13ListMembersResponse\x12/\n" +

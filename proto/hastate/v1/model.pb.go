@@ -1669,7 +1669,9 @@ type InstanceModel struct {
 	// Unset without a rollout.
 	Step RolloutInstanceState `protobuf:"varint,6,opt,name=step,proto3,enum=hastate.v1.RolloutInstanceState" json:"step,omitempty"`
 	// Why it is not further, for people.
-	Reason        string `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`
+	Reason string `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`
+	// As in Instance. Unset from releases up to 0.6.0.
+	Code          *string `protobuf:"bytes,8,opt,name=code,proto3,oneof" json:"code,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1749,6 +1751,13 @@ func (x *InstanceModel) GetStep() RolloutInstanceState {
 func (x *InstanceModel) GetReason() string {
 	if x != nil {
 		return x.Reason
+	}
+	return ""
+}
+
+func (x *InstanceModel) GetCode() string {
+	if x != nil && x.Code != nil {
+		return *x.Code
 	}
 	return ""
 }
@@ -2083,7 +2092,7 @@ const file_hastate_v1_model_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12-\n" +
 	"\arollout\x18\x02 \x01(\v2\x13.hastate.v1.RolloutR\arollout\")\n" +
 	"\x11GetRolloutRequest\x12\x14\n" +
-	"\x05group\x18\x01 \x01(\tR\x05group\"\xa3\x02\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\"\xc5\x02\n" +
 	"\rInstanceModel\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12.\n" +
 	"\adesired\x18\x02 \x01(\v2\x14.hastate.v1.ModelRefR\adesired\x120\n" +
@@ -2091,7 +2100,9 @@ const file_hastate_v1_model_proto_rawDesc = "" +
 	"\x05state\x18\x04 \x01(\x0e2\x19.hastate.v1.InstanceStateR\x05state\x12\x18\n" +
 	"\aprimary\x18\x05 \x01(\bR\aprimary\x124\n" +
 	"\x04step\x18\x06 \x01(\x0e2 .hastate.v1.RolloutInstanceStateR\x04step\x12\x16\n" +
-	"\x06reason\x18\a \x01(\tR\x06reason\"\xec\x01\n" +
+	"\x06reason\x18\a \x01(\tR\x06reason\x12\x17\n" +
+	"\x04code\x18\b \x01(\tH\x00R\x04code\x88\x01\x01B\a\n" +
+	"\x05_code\"\xec\x01\n" +
 	"\x12GetRolloutResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12-\n" +
 	"\arollout\x18\x02 \x01(\v2\x13.hastate.v1.RolloutR\arollout\x127\n" +
@@ -2271,6 +2282,7 @@ func file_hastate_v1_model_proto_init() {
 	}
 	file_hastate_v1_common_proto_init()
 	file_hastate_v1_instance_proto_init()
+	file_hastate_v1_model_proto_msgTypes[20].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

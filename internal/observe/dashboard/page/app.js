@@ -114,7 +114,7 @@ class Panel {
   }
 
   /**
-   * Shows whether the data is stale. A failed refresh counts at once, a slow one when it is overdue.
+   * Says why the data is stale or missing. A failed refresh counts at once, a slow one when it is overdue.
    * @param {boolean} [offline] the status panel is stale and already gives the cause
    * @returns {boolean}
    */
@@ -122,8 +122,9 @@ class Panel {
     const overdue = this.updated > 0 && Date.now() - this.updated > this.interval + OVERDUE_MS;
     const prefix = this.updated ? `Stale data from ${new Date(this.updated).toLocaleTimeString()}` : "No data";
     const stale = offline || overdue || this.error !== "";
-    const cause = offline ? "" : `: ${this.error || "waiting for a response"}`;
-    show(`#${this.name} > .stale`, stale ? prefix + cause : "");
+    const cause = offline ? "the cluster's status is unavailable" : this.error || "waiting for a response";
+    show(`#${this.name} > .stale`, stale ? `${prefix}: ${cause}` : "");
+    find(`#${this.name} > .loading`, HTMLElement).hidden = stale || this.updated > 0;
     return stale;
   }
 }

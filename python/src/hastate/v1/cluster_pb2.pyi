@@ -282,12 +282,14 @@ class Standbys(_message.Message):
     def __init__(self, group: _Optional[str] = ..., eligible: _Optional[int] = ..., eligible_nodes: _Optional[_Iterable[str]] = ..., ineligible: _Optional[_Iterable[_Union[IneligibleStandby, _Mapping]]] = ..., modes: _Optional[_Mapping[str, str]] = ..., spares: _Optional[_Iterable[_Union[_group_pb2.Spare, _Mapping]]] = ...) -> None: ...
 
 class IneligibleStandby(_message.Message):
-    __slots__ = ("node_id", "reason")
+    __slots__ = ("node_id", "reason", "off_site")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
+    OFF_SITE_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     reason: str
-    def __init__(self, node_id: _Optional[str] = ..., reason: _Optional[str] = ...) -> None: ...
+    off_site: bool
+    def __init__(self, node_id: _Optional[str] = ..., reason: _Optional[str] = ..., off_site: _Optional[bool] = ...) -> None: ...
 
 class ListMembersRequest(_message.Message):
     __slots__ = ("level",)

@@ -1,0 +1,6 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package advice
+
+// PhrasePairs is for the test that looks for them in the messages.
+var PhrasePairs = phrasePairs
