@@ -1,8 +1,12 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
-# Prints a marker, and a tar archive with the public files of the application gate's bundle in the
-# directory in the argument.
+# Prints a marker, and the public files of the application gate's bundle in the directory in the
+# argument, in the format of archive.go. A link is left out, because it may lead to any of root's files.
 
 echo hastate-facts
-cd "$1" 2>/dev/null || exit 0
-tar -chf - --ignore-failed-read ca.pem gate.pem gate.yaml 2>/dev/null
+for name in ca.pem gate.pem gate.yaml; do
+  if content=$(dd if="$1/$name" iflag=nofollow,nonblock 2>/dev/null | base64 -w 0) && [ -n "$content" ]; then
+    printf ':%s %s\n' "$content" "$name"
+  fi
+done
+echo end

@@ -1,16 +1,20 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
-# Replaces the nodes' CA file with the ca.pem in the tar archive on standard input. Running nodes
-# read it again by themselves.
+# Replaces the nodes' CA file with the one file on standard input, which is in the format of
+# archive.go. Running nodes read it again by themselves.
 set -e
 
-create_staging_dir
-tar -xmf - -C "$STAGING_DIR"
+read -r content _
+# A lost connection leaves the last line out.
+read -r last
+[ "$last" = end ]
+
 ca=$CONFIG_DIR/ca.pem
-cp -p "$ca" "$CONFIG_DIR/.ca.pem"
-cat "$STAGING_DIR/ca.pem" >"$CONFIG_DIR/.ca.pem"
-sync "$CONFIG_DIR/.ca.pem"
-mv "$CONFIG_DIR/.ca.pem" "$ca"
+draft=$CONFIG_DIR/.ca.pem
+cp -p "$ca" "$draft"
+printf %s "${content#:}" | base64 -d >"$draft"
+sync "$draft"
+mv "$draft" "$ca"
 
 # Without its line in the manifest, the next install would take the file for an edit.
 if [ -e "$CONFIG_DIR/.installed" ]; then
