@@ -27,6 +27,7 @@ import (
 	"github.com/hastate/hastate/internal/hanode/reloader"
 	"github.com/hastate/hastate/internal/process/child"
 	"github.com/hastate/hastate/internal/process/container"
+	"github.com/hastate/hastate/internal/process/startcheck"
 	"github.com/hastate/hastate/internal/servers"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -55,6 +56,8 @@ type server struct {
 	file   io.Closer
 	// gateFenced is set if it can keep running through a reload.
 	gateFenced bool
+	// check is nil if it has none.
+	check *startcheck.Check
 }
 
 // newServer prepares the model server that the options name, and tells the node's configuration
@@ -99,6 +102,7 @@ func newServer(o config.Options, cfg *node.Config) (*server, error) {
 		return nil, fmt.Errorf("resolve the data directory: %w", err)
 	}
 	s := &server{group: cmp.Or(in.Group, hastate.DefaultGroup), log: cfg.Logger}
+	s.check = startcheck.New(o.CheckCommand(), o.DataDir, cfg.Logger)
 	to := io.Writer(os.Stderr)
 	prefix := c.Command[0]
 	if c.Log != "" {
@@ -122,6 +126,7 @@ func newServer(o config.Options, cfg *node.Config) (*server, error) {
 		Window:       c.Window,
 		StartTimeout: c.StartTimeout,
 		StopTimeout:  c.StopTimeout,
+		Check:        s.check,
 		Output:       child.Lines(s.output, prefix),
 		Logger:       cfg.Logger,
 		Cold:         in.Attach.Standby == instance.StandbyCold,
@@ -232,6 +237,7 @@ func serve(ctx context.Context, n *node.Node, s *server, r *reloader.Reloader) e
 			}
 		}
 	})
+	tasks.Go(func() { s.check.Run(ctx) })
 	tasks.Go(func() {
 		s.RestartWhenNeeded(ctx, func() bool {
 			g, _ := n.Machine().Group(s.group)

@@ -24,6 +24,7 @@ type Model struct {
 	Names          []string             `yaml:"names,flow,omitempty" input:"list"`
 	Preset         string               `yaml:"preset"`
 	Command        []string             `yaml:"command,flow,omitempty" input:"command"`
+	Check          []string             `yaml:"check,flow,omitempty" input:"command"`
 	Env            variables            `yaml:"env,omitempty"`
 	Health         string               `yaml:"health,omitempty"`
 	Paths          []string             `yaml:"paths,flow,omitempty" input:"list"`
@@ -154,12 +155,24 @@ func (m *Model) checkCombinations(at position) error {
 			"these servers already run: remove command, env, gpus, replicas and target")
 	case remote && len(m.Spares) > 0:
 		return at.key("spares").errorf("a spare needs a command, so it cannot be used with urls")
+	case len(m.Check) > 0 && !m.hasCommand():
+		return at.key("check").errorf("it is only for a server that hanode starts: add command")
 	case !remote && m.CAFile != "":
 		return at.key("ca_file").errorf("it is only for urls")
 	case at.key("hosts").present() && len(m.Hosts) == 0:
 		return at.key("hosts").errorf("the list is empty: remove it to use all hosts, or remove the model")
 	}
 	return nil
+}
+
+// hasCommand reports whether hanode starts the model's servers on some host.
+func (m *Model) hasCommand() bool {
+	for _, override := range m.PerHost {
+		if len(override.Command) > 0 {
+			return true
+		}
+	}
+	return len(m.Command) > 0
 }
 
 // placementOn returns the model's placement, with the overrides under one key of PerHost. With ""

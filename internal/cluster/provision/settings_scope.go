@@ -30,6 +30,7 @@ var ownedSettings = map[string]string{
 	"node.s3.endpoint":         "use s3_endpoint at the top of the file",
 	"node.s3.credentials_file": "put the credentials into " + credentialsFile + ", next to " + FleetFile,
 	"node.child.command":       "use the model's command",
+	"node.child.check":         "use the model's check",
 	"node.child.spare_gpus":    "use the model's spares",
 	"node.gate":                "write gate next to node, not in it",
 	"node.instances":           "write instance next to node, not in it",

@@ -75,3 +75,28 @@ func TestSpares(t *testing.T) {
 		}
 	}
 }
+
+func TestCheck_ReachesEachServerWithItsGPUs(t *testing.T) {
+	plan := func(keys string) (*Plan, error) {
+		dir := memdir.New(t)
+		put(
+			t,
+			dir,
+			FleetFile,
+			"hosts: [10.0.0.1]\nmodels:\n  chat:\n    preset: vllm\n    check: rocm-smi -d {gpu}\n"+keys,
+		)
+		return NewPlan(Request{Dir: dir})
+	}
+	p, err := plan("    command: /opt/vllm serve m\n    gpus: [0+1]\n    spares: {10.0.0.1: [2]}\n")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, want := range map[string]string{"chat-gpu0": `rocm-smi -d 0,1"]`, "chat-spare2": `rocm-smi -d 2"]`} {
+		if text := p.next.Hosts["10.0.0.1"].Files[name+"/"+ConfigFile]; !strings.Contains(text, want) {
+			t.Errorf("%s lacks %q:\n%s", name, want, text)
+		}
+	}
+	if _, err := plan(""); err == nil || !strings.Contains(err.Error(), "models.chat.check: it is only for a server") {
+		t.Errorf("without a command: %v", err)
+	}
+}

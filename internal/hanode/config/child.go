@@ -14,6 +14,7 @@ import (
 // Child describes the model server that hanode starts itself.
 type Child struct {
 	Command      []string      `yaml:"command"`
+	Check        []string      `yaml:"check" input:"command"`
 	Restart      string        `yaml:"restart"`
 	Crashes      int           `yaml:"crashes"`
 	Window       time.Duration `yaml:"window"`
@@ -46,6 +47,9 @@ func (c Child) Validate() error {
 
 // bindChildFlags defines the flags about the model server that is started.
 func bindChildFlags(fs *pflag.FlagSet, c *Child) {
+	fs.Var(input.CommandValue(&c.Check), "child-check",
+		"command that fails if COMMAND could not start again, as comma-separated words or a JSON array; "+
+			"status then says so, and planned restarts are refused")
 	fs.StringVar(&c.Restart, "child-restart", c.Restart,
 		"whether to restart COMMAND when it exits: always, or never (the node hands over and exits with its exit code)")
 	fs.IntVar(&c.Crashes, "child-crashes", c.Crashes,

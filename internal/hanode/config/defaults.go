@@ -30,5 +30,6 @@ func defaultChildOptions() Child {
 	return Child{
 		Command: []string{}, Restart: RestartAlways, Crashes: child.DefaultCrashes, Window: child.DefaultWindow,
 		StopTimeout: child.DefaultStopTimeout, LogBytes: 64 << 20, SpareGPUs: []string{},
+		Check: []string{},
 	}
 }

@@ -150,5 +150,5 @@ func (o Options) buffersText() bool {
 	if o.Gate.BufferText != nil {
 		return *o.Gate.BufferText
 	}
-	return !o.inFleet()
+	return !o.InFleet()
 }

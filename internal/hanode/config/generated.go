@@ -116,7 +116,7 @@ func (o Options) ValidateSpare() error {
 
 // Advise returns err, with the keys of fleet.yaml in place of flags if the node is part of a fleet.
 func (o Options) Advise(err error) error {
-	if err == nil || !o.inFleet() {
+	if err == nil || !o.InFleet() {
 		return err
 	}
 	return fleetError{err}

@@ -284,6 +284,9 @@ child:
   start_timeout: 0s
   # Time between SIGTERM and SIGKILL when the node stops.
   stop_timeout: 10s
+  # A command that fails if the server could not start again, such as [nvidia-smi, -i, "0"].
+  # Status then says so, and planned restarts are refused. It never stops a working server.
+  check: []
   # Log file for its output. Empty: standard error.
   log: ""
   # Size at which the log file is rotated; three old files are kept.

@@ -69,8 +69,8 @@ func Load(file string, getenv func(string) (string, bool), given *pflag.FlagSet)
 	return o, nil
 }
 
-// inFleet reports whether the node's file was generated from a fleet file.
-func (o Options) inFleet() bool { return o.FleetRevision != nil || o.FleetServer }
+// InFleet reports whether the node's file was generated from a fleet file.
+func (o Options) InFleet() bool { return o.FleetRevision != nil || o.FleetServer }
 
 func mergeFlags(
 	o *Options,

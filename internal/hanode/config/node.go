@@ -154,7 +154,7 @@ func newLogger(o Options, w io.Writer) (*slog.Logger, error) {
 		return nil, fmt.Errorf("log level %q is not known: use debug, info, warn or error", o.Log.Level)
 	}
 	opts := &slog.HandlerOptions{Level: level}
-	if o.inFleet() {
+	if o.InFleet() {
 		opts.ReplaceAttr = adviseInLog
 	}
 	switch o.Log.Format {

@@ -134,6 +134,9 @@ func (c *Controller) currentStatus() *pb.Spare {
 		Failure:   c.starts.Failure,
 		Reserved:  time.Now().Before(c.reservedUntil),
 	}
+	if c.phase != serving {
+		status.Failure = cmp.Or(status.GetFailure(), c.checkFailure())
+	}
 	// The group's next spare must not count on one whose server is stalled or wrong.
 	isReady := c.status.State == pb.InstanceState_INSTANCE_STATE_READY
 	if c.phase == serving && isReady && !usable.Serves(c.status.State, c.status.Code) {
@@ -145,6 +148,15 @@ func (c *Controller) currentStatus() *pb.Spare {
 	}
 	status.State, status.Reason = c.stateAndReason(processRuns)
 	return status
+}
+
+// checkFailure says why the server's check expects a start to fail, or is empty. The spare still
+// tries when it is needed.
+func (c *Controller) checkFailure() string {
+	if checked, ok := c.cfg.Process.(interface{ CheckFailure() string }); ok {
+		return checked.CheckFailure()
+	}
+	return ""
 }
 
 // lastStart returns the kind of start that the server would need next, a wake-up or a cold start,
@@ -190,6 +202,8 @@ func (c *Controller) stateAndReason(processRuns bool) (state, reason string) {
 	// A failure shows until a start succeeds.
 	case c.starts.Failure != "":
 		return Failed, c.starts.Failure
+	case c.checkFailure() != "":
+		return Failed, c.checkFailure()
 
 	// The spare is in reserve.
 	case rival.GetNeed() == noServer:

@@ -37,13 +37,15 @@ func (c *Child) Attach(cfg instance.Config) (instance.Instance, error) {
 	if err := c.gpus.open(); err != nil {
 		return nil, errors.Join(err, in.Close())
 	}
-	return &attached{
+	a := &attached{
 		Instance: in,
 		child:    c,
 		passive:  len(cfg.Hooks.Promote) == 0 && !servers.Of(cfg.Kind).Generic,
 		polled:   cfg.Kind != instance.KindGRPC,
 		watchdog: watchdog.New(cfg),
-	}, nil
+	}
+	c.attached.Store(a)
+	return a, nil
 }
 
 type attached struct {

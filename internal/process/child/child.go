@@ -24,6 +24,7 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/process/container"
 	"github.com/hastate/hastate/internal/process/serverlog"
+	"github.com/hastate/hastate/internal/process/startcheck"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -65,6 +66,8 @@ type Config struct {
 	// StartTimeout is how long it may take to get ready: then it is ended, which counts as a crash.
 	// 0: there is no limit. Who attaches the server looks after it.
 	StartTimeout time.Duration
+	// Check tells whether the server could start again. It may be nil. The caller runs it.
+	Check *startcheck.Check
 	// Output gets what the server prints; nil: nobody does. It must not wait for a reader.
 	Output io.Writer
 	// Logger may be nil.
@@ -141,6 +144,8 @@ type Child struct {
 	history serverlog.Log
 	// failing is set while the health checks find a server down or failed that has been up.
 	failing atomic.Bool
+	// attached is the result of Attach, or nil.
+	attached atomic.Pointer[attached]
 
 	mu    sync.Mutex // guards all below
 	state State
@@ -308,6 +313,7 @@ func (c *Child) Run(ctx context.Context) error {
 			continue
 		}
 		c.noteCrash(how)
+		c.cfg.Check.Soon()
 		if c.cfg.Once {
 			return how
 		}

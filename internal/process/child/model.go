@@ -116,6 +116,9 @@ func (a *attached) Load(ctx context.Context, m *pb.ModelRef) error {
 	} else if err := checkDigest(ctx, a.child.cfg.Command, m); err != nil {
 		return err
 	}
+	if err := a.child.CheckRestart(ctx); err != nil {
+		return fmt.Errorf("%w: %w", hastate.ErrPrecondition, err)
+	}
 	a.replaced.Store(replaced)
 	err := a.child.Use(ctx, m)
 	if err == nil {

@@ -77,6 +77,7 @@ func (a *attached) Restart() (down, lastStart time.Duration, hopeful bool) {
 		return 0, c.lastStart, false
 	}
 	return time.Since(c.downSince), c.lastStart, !c.startFailed &&
+		c.cfg.Check.Failure() == "" &&
 		!c.leaving &&
 		!c.state.Suspended &&
 		c.state.Phase != Failed
