@@ -81,7 +81,12 @@ func (g *Gate) serveKeyName(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusNotFound)
 		return
 	}
-	_, _ = io.WriteString(w, g.keyName(r.Context(), keys))
+	name := g.keyName(r.Context(), keys)
+	if name == "" && g.outdated(r.Context()) {
+		w.WriteHeader(http.StatusServiceUnavailable) // another member may know the key
+		return
+	}
+	_, _ = io.WriteString(w, name)
 }
 
 // countedLimits returns the values of protocol.HeaderCounted for an application gate's attempts.

@@ -30,6 +30,8 @@ type AppTable struct {
 	HasServer bool
 	// Quorum is set if the member is in contact with a quorum.
 	Quorum bool
+	// Outdated is set if the member has missed a change of its Settings or keys.
+	Outdated bool `json:",omitempty"`
 }
 
 // AppTable returns this gate's routes. peers must include this gate. The result has their secrets:

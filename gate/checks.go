@@ -3,6 +3,7 @@
 package gate
 
 import (
+	"context"
 	"errors"
 	"net/http"
 	"strconv"
@@ -53,6 +54,7 @@ var checks = []struct {
 	{exchange.App, (*checker).checkTarget},
 	{everyone, (*checker).checkCrashes},
 	{untrusted, (*checker).askForUsage},
+	{everyone, (*checker).noteJob},
 }
 
 // checker is the state of one request's checks.
@@ -84,10 +86,26 @@ func (c *checker) run() *protocol.Failure {
 			continue
 		}
 		if failure := check.run(c); failure != nil {
-			return failure
+			return c.unlessOutdated(failure)
 		}
 	}
 	return nil
+}
+
+// unlessOutdated turns a refusal that a newer key, model or path could explain into a 503, if this
+// gate's files are old. Another gate then tries another server, and a client tries again.
+func (c *checker) unlessOutdated(failure *protocol.Failure) *protocol.Failure {
+	dependsOnFiles := failure.Status == http.StatusUnauthorized || failure.Status == http.StatusForbidden ||
+		failure.Status == http.StatusNotFound
+	if !dependsOnFiles || !c.outdated(c.r.Context()) {
+		return failure
+	}
+	return unavailable("node " + c.cfg.Node + " was away during an apply, and may lack this request's key or model: " +
+		"run 'hactl apply'")
+}
+
+func (g *Gate) outdated(ctx context.Context) bool {
+	return g.cfg.Outdated != nil && g.cfg.Outdated(ctx)
 }
 
 // checkPass verifies that a request is from the gate that it claims to be from.

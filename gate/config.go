@@ -335,6 +335,9 @@ type Config struct {
 	// KeyRemoved reports whether a key of APIKeys must be refused all the same. Package node sets
 	// it; it may be nil.
 	KeyRemoved func(ctx context.Context, key string) bool
+	// Outdated reports whether the other gates have newer settings or keys. Package node sets it; it
+	// may be nil.
+	Outdated func(ctx context.Context) bool
 	// app is set in the gates of an AppGate.
 	app *AppGate
 	// connections limits those of clients in tests. 0 is the default.

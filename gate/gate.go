@@ -63,6 +63,8 @@ type Gate struct {
 	responses *responses.Store
 	// requests counts those in progress, without calls of protocol.Endpoints.
 	requests atomic.Int64
+	// lastJob has, by group, the time.Time of the last request about a job.
+	lastJob sync.Map
 }
 
 // New checks the configuration and returns a gate. It does no I/O.

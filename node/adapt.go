@@ -92,6 +92,7 @@ func (p peerHolder) Canvass(ctx context.Context, req *pb.CanvassRequest) (*pb.Ca
 	r := p.h.Canvass(ctx, req)
 	p.n.impairment.Describe(cmp.Or(req.GetGroup(), hastate.DefaultGroup), r)
 	p.n.describeForSpares(cmp.Or(req.GetGroup(), hastate.DefaultGroup), req, r)
+	p.n.describeMissedChanges(r)
 	if since := req.GetCountSince(); since != 0 && p.n.gate != nil {
 		t := p.n.gate.Tally(cmp.Or(req.GetGroup(), hastate.DefaultGroup), since)
 		r.Requests = t.Requests
@@ -110,6 +111,9 @@ func (p peerHolder) Nominate(ctx context.Context, req *pb.NominateRequest) (*pb.
 		// It could not renew: its proposals wait behind that write, if it leads or
 		// led, and it learns of nothing that is committed.
 		return &pb.NominateResponse{Reason: reasonStalled}, nil
+	}
+	if p.n.missedChanges().server && !req.GetForce() {
+		return &pb.NominateResponse{Reason: reasonOldServer}, nil
 	}
 	return p.h.Nominate(ctx, req), nil
 }

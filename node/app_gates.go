@@ -37,6 +37,7 @@ func (n *Node) appTable() *gate.AppTable {
 	t := n.gateReloader.AppTable(n.routedGroups(), peers)
 	_, caughtUp := n.reads.FreshAsOf()
 	t.Quorum = t.Quorum && caughtUp
+	t.Outdated = n.missedChanges().files
 	return t
 }
 

@@ -22,6 +22,9 @@ func (n *Node) recordCall(
 	req proto.Message,
 	err error,
 ) {
+	if err != nil {
+		n.noteRemovedHost(who, from)
+	}
 	n.audit.Record(audit.Call{
 		Method:  m.Name,
 		Change:  m.Audited && m.Mutates,

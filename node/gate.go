@@ -90,6 +90,7 @@ func (n *Node) openGate() error {
 	cfg.ClusterID = n.dir.Identity.ClusterID
 	cfg.Revoked = n.machine.CertificateRevoked
 	cfg.KeyRemoved = n.newKeyCheck()
+	cfg.Outdated = n.newOutdatedCheck()
 	n.virtualAddress = n.newVirtualAddress()
 	cfg.VirtualAddress = n.virtualAddress
 	// Waiting for a restore is not a loss of quorum: the local instance may have the wrong model.
@@ -124,7 +125,7 @@ func (n *Node) openGate() error {
 			// The holder is there before anything is served.
 			Lease:  func() (uint64, bool) { return n.gateLease(in.Group) },
 			Holds:  func(epoch uint64) bool { return n.holds(in.Group, epoch) },
-			Ready:  func() bool { return n.holders[in.Group].Awake() },
+			Ready:  func() bool { return n.holders[in.Group].Awake() && !n.missedChanges().server },
 			Warmed: func() { n.holders[in.Group].NoteWarmed() },
 			AwaitLease: func(ctx context.Context, epoch uint64) bool {
 				return n.awaitLease(ctx, in, epoch)

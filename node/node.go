@@ -129,7 +129,10 @@ type Node struct {
 	gateListener net.Listener
 	apiListener  net.Listener
 	grpcServer   *rpc.Server
-	httpServer   *probe.Server
+	removedHosts removedHosts
+	// missed is the cache of missedChanges.
+	missed     atomic.Pointer[missedChanges]
+	httpServer *probe.Server
 
 	// coordinator is nil unless this node leads. nominations is the one counter of all
 	// coordinators.

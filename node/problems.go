@@ -23,7 +23,7 @@ func (n *Node) problems() []problem.Problem {
 		n.storageProblems(), n.discovery.Problems(), n.gateAddressProblems(n.discovery.Peers()),
 		n.recovery.Problems(), n.routes.Problems(), n.gate.ProblemDetails(), n.promotionProblems(),
 		n.taskProblems(), n.backups.Problems(), n.crashProblems(),
-		withCode(problem.DataDirectoryMissing, n.dir.Problem()), n.revocationProblems(),
+		withCode(problem.DataDirectoryMissing, n.dir.Problem()), n.revocationProblems(), n.removedHosts.problems(),
 	)
 	if n.cfg.Problems != nil {
 		problems = append(problems, withCode(problem.Other, n.cfg.Problems()...)...)

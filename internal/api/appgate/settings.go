@@ -18,6 +18,16 @@ import (
 // model cannot wait for the last member: by then, the servers of the model that it replaces are
 // gone.
 func (f *follower) chooseSettings(members []*member) {
+	// A member without a quorum may not have learned yet that it is outdated.
+	current := slices.DeleteFunc(slices.Clone(members), func(m *member) bool {
+		return m.table.Outdated || !m.table.Quorum && members[0].table.Quorum
+	})
+	if len(current) > 0 {
+		members = current
+	} else if f.source != nil && !f.source.Outdated {
+		return
+	}
+
 	preferred := members
 	if f.source != nil && f.source.HasServer ||
 		slices.ContainsFunc(members, func(m *member) bool { return m.table.HasServer }) {

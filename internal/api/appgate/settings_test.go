@@ -77,3 +77,25 @@ func TestCheckSeeds_WarnsOnceOfAnOutdatedBundle(t *testing.T) {
 		}
 	}
 }
+
+func TestChooseSettings_IgnoresAnOutdatedMember(t *testing.T) {
+	with := func(group string, outdated bool) *member {
+		table := &gate.AppTable{Node: group, HasServer: true, Quorum: true, Outdated: outdated}
+		table.Settings.Group = group
+		return &member{table: table}
+	}
+	f := &follower{}
+	for i, step := range []struct {
+		members []*member
+		want    string
+	}{
+		{[]*member{with("old", true)}, "old"}, // it is better than none
+		{[]*member{with("old", true), with("new", false)}, "new"},
+		{[]*member{with("old", true)}, "new"},
+	} {
+		f.chooseSettings(step.members)
+		if f.source.Node != step.want {
+			t.Errorf("step %d uses %q, want %q", i, f.source.Node, step.want)
+		}
+	}
+}

@@ -39,6 +39,13 @@ type Revision struct {
 	Pending []string  `json:"pending,omitempty"`
 	// Versions has NAME:VERSION by group, for the models that have one. It is set in the store.
 	Versions map[string]string `json:"versions,omitempty"`
+	// Servers has a digest of each model server's command, variables and version, by host and node ID,
+	// as the hosts have them. It is set in the store.
+	Servers map[string]map[string]string `json:"servers,omitempty"`
+	// OldFiles are the nodes of the pending hosts that apply could not reach, and OldServers those among
+	// them whose server has changed since. They are set in the store.
+	OldFiles   []string `json:"old_files,omitempty"`
+	OldServers []string `json:"old_servers,omitempty"`
 }
 
 // Parse returns the zero value for anything that is not a revision.
