@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -16,7 +17,8 @@ import (
 )
 
 func newInstallCommand() *cobra.Command {
-	var force, upgrade, remove bool
+	var force install.Force
+	var upgrade, remove bool
 	var restart string
 	cmd := &cobra.Command{
 		Use:   "install DIR | --upgrade | --remove | --restart UNIT",
@@ -50,11 +52,11 @@ node.env names. If DIR has a keepalived.conf, keepalived is configured and start
 			}
 			switch {
 			case restart != "":
-				return install.Restart(cmd.Context(), restart, cmd.OutOrStdout())
+				return install.Restart(cmd.Context(), restart, force, cmd.OutOrStdout())
 			case remove:
-				return install.Remove(cmd.Context(), force, cmd.OutOrStdout())
+				return install.Remove(cmd.Context(), force.Files, cmd.OutOrStdout())
 			case upgrade:
-				return install.Upgrade(cmd.Context(), cmd.OutOrStdout())
+				return install.Upgrade(cmd.Context(), force, cmd.OutOrStdout())
 			}
 			plan, err := install.NewPlan(cmd.Context(), args[0], checkOptions, cmd.ErrOrStderr())
 			if err != nil {
@@ -63,7 +65,9 @@ node.env names. If DIR has a keepalived.conf, keepalived is configured and start
 			return plan.Install(cmd.Context(), force, cmd.OutOrStdout(), cmd.ErrOrStderr())
 		},
 	}
-	cmd.Flags().BoolVar(&force, "force", false,
+	cmd.Flags().BoolVar(&force.Restart, "force-restart", false,
+		"restart a working model server even if its check fails, or it is the last with the required version")
+	cmd.Flags().BoolVar(&force.Files, "force", false,
 		"replace installed files that differ; with --remove, accept that one more failure loses the quorum")
 	cmd.Flags().BoolVar(&upgrade, "upgrade", false,
 		"reload the host's running nodes one at a time, to switch them to the installed binary")
@@ -92,4 +96,32 @@ func newInstallApplyCommand() *cobra.Command {
 			return install.Apply(cmd.Context(), args[0], cmd.OutOrStdout())
 		},
 	}
+}
+
+// newInstallDrainCommand is what "hactl host drain" runs on the host.
+func newInstallDrainCommand() *cobra.Command {
+	var timeout time.Duration
+	cmd := &cobra.Command{
+		Use: "install-drain", Hidden: true, Args: noArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return install.Drain(cmd.Context(), timeout, cmd.OutOrStdout())
+		},
+	}
+	cmd.Flags().DurationVar(&timeout, "timeout", 0, "how long to wait for requests and jobs")
+	return cmd
+}
+
+// newInstallResumeCommand is what "hactl host resume" runs on the host.
+func newInstallResumeCommand() *cobra.Command {
+	var timeout time.Duration
+	var force bool
+	cmd := &cobra.Command{
+		Use: "install-resume", Hidden: true, Args: noArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return install.Resume(cmd.Context(), timeout, force, cmd.OutOrStdout())
+		},
+	}
+	cmd.Flags().DurationVar(&timeout, "timeout", time.Hour, "how long the servers may take to start")
+	cmd.Flags().BoolVar(&force, "force", false, "leave the servers running even if they fail")
+	return cmd
 }

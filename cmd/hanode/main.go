@@ -136,6 +136,8 @@ func newRoot() *cobra.Command {
 		newInstallCommand(),
 		newInstallCheckCommand(),
 		newInstallApplyCommand(),
+		newInstallDrainCommand(),
+		newInstallResumeCommand(),
 	)
 	root.AddCommand(
 		newAppGateCommand(), newReloadCommand(), newDemoCommand(), newTextserverCommand(), newConfigCommand(),

@@ -54,7 +54,8 @@ A 'hanode gate' reloads in the same way. Its new process takes over once a membe
 		},
 	}
 	cmd.Flags().BoolVar(&req.Force, "force", false,
-		"interrupt requests that neither finish nor move within the drain timeout")
+		"interrupt requests that neither finish nor move within the drain timeout, "+
+			"and restart a model server even if its check fails or its group needs its version")
 	cmd.Flags().BoolVar(&withEnv, "env", false, "replace the node's environment variables with those of this command")
 	return cmd
 }

@@ -11,7 +11,7 @@ if [ "$1" = purge ]; then
     fi
     rm -f "$path"
   done <$manifest
-  rm -f $manifest $units/hanode.service.d/install.conf /run/hanode-rollback.json
+  rm -f $manifest $units/hanode.service.d/install.conf /run/hanode-rollback.json /etc/hanode/.drained*
   rm -rf /var/cache/hastate-package /var/cache/hastate-packages /var/cache/hanode-gate
   rmdir /etc/hanode/*/ /etc/hanode $units/hanode.service.d $units/hanode@*.service.d 2>/dev/null
   kept() { [ ! -e "$1" ] || echo "hastate: kept $1 ($2)"; }

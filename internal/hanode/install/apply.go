@@ -61,6 +61,8 @@ type change struct {
 	Watching []Unit
 	// Restart makes a change without files restart its units, and not reload them.
 	Restart bool
+	// Force restarts a working server even if its node objects.
+	Force bool
 }
 
 // applyDetached has applyService make the change, and relays its output. It replaces an earlier
@@ -125,6 +127,12 @@ func Apply(ctx context.Context, work string, stdout io.Writer) error {
 		return err
 	}
 
+	if next.Force {
+		// The unit's reload command has no way to pass that on.
+		if err := os.WriteFile(reloader.ForceFile, nil, 0o600); err != nil {
+			return err
+		}
+	}
 	a := applier{out: io.MultiWriter(stdout, log)}
 	if err := a.apply(ctx, next); err != nil {
 		exit.Print(a.out, err)
@@ -288,6 +296,10 @@ func (a applier) activate(ctx context.Context, unit Unit, state unitState, resta
 	if _, err := systemctl(ctx, atBoot, service); err != nil { // it includes a daemon-reload
 		return false, err
 	}
+	if state.Active && unit.drained() {
+		fmt.Fprintln(a.out, service, "stays stopped, because this host is drained")
+		return false, nil
+	}
 	verb := "reload"
 	doing := "reloading " + service
 	switch current := unit.property(ctx, "ActiveState"); {
@@ -307,6 +319,11 @@ func (a applier) activate(ctx context.Context, unit Unit, state unitState, resta
 			return unit.property(ctx, "ActiveState") != "reloading"
 		})
 	}
+	if verb == "restart" {
+		if err := unit.guardRestart(ctx); err != nil {
+			return true, err
+		}
+	}
 	fmt.Fprintln(a.out, doing)
 	if _, err := systemctl(ctx, verb, service); err != nil {
 		return verb == "reload", fmt.Errorf("'systemctl %s %s' failed:%s",
@@ -317,6 +334,9 @@ func (a applier) activate(ctx context.Context, unit Unit, state unitState, resta
 
 // await returns when the model server is up, however long that takes, and with ready also the node.
 func (a applier) await(ctx context.Context, unit Unit, ready bool) error {
+	if unit.drained() {
+		return nil
+	}
 	began := time.Now()
 	restarts := unit.property(ctx, "NRestarts")
 	reported := began

@@ -16,6 +16,8 @@
 //     restores the last configuration that worked (apply.go). It runs in a transient unit, so that
 //     a lost connection cannot leave a change half done.
 //
+// Drain and Resume take the host's servers out of service, and bring them back (drain.go).
+//
 // A manifest lists what was installed, which tells an operator's edits from ours (manifest.go).
 package install
 
@@ -45,16 +47,27 @@ const (
 	editedDir = "/var/backups/hanode"
 )
 
-// Install checks the plan against the host, and carries it out. With force, it replaces installed
-// files that differ.
-func (p *Plan) Install(ctx context.Context, force bool, stdout, stderr io.Writer) error {
-	if !force {
+// Force says which refusals to skip.
+type Force struct {
+	// Files replaces installed files that differ.
+	Files bool
+	// Restart stops a working server even if its check fails, or its group needs its version.
+	Restart bool
+}
+
+// Install checks the plan against the host, and carries it out.
+func (p *Plan) Install(ctx context.Context, force Force, stdout, stderr io.Writer) error {
+	if HostUnit.installedOptions().NodeID == "" {
+		_ = removeDrainMarks() // they are from an earlier use of the host, and usually there are none
+	}
+	if !force.Files {
 		if err := p.checkConflicts(); err != nil {
 			return notInstalled(ctx, err)
 		}
 	}
 	err := inWorkDir(func(work string) error {
 		next := p.change(ctx)
+		next.Force = force.Restart
 		if err := p.check(ctx, next.Order, work, stderr); err != nil {
 			return notInstalled(ctx, err)
 		}
@@ -81,13 +94,13 @@ func (p *Plan) Install(ctx context.Context, force bool, stdout, stderr io.Writer
 }
 
 // Upgrade reloads the running nodes one at a time, including those that were set up by hand.
-func Upgrade(ctx context.Context, stdout io.Writer) error {
+func Upgrade(ctx context.Context, force Force, stdout io.Writer) error {
 	list, err := systemctl(ctx, "list-units", "--plain", "--no-legend", "--state=active,reloading",
 		"hanode@*.service", HostUnit.service())
 	if err != nil {
 		return err
 	}
-	next := change{hostState: hostState{Units: map[Unit]unitState{}}}
+	next := change{hostState: hostState{Units: map[Unit]unitState{}}, Force: force.Restart}
 	for _, m := range regexp.MustCompile(`(?m)^hanode@?(\S*)\.service `).FindAllStringSubmatch(list, -1) {
 		unit := Unit(m[1])
 		next.Units[unit] = unitState{Active: true, Enabled: unit.property(ctx, "UnitFileState") == "enabled"}
@@ -106,13 +119,14 @@ func Upgrade(ctx context.Context, stdout io.Writer) error {
 }
 
 // Restart restarts a node, given as hanode or hanode@NAME, and waits for its model server.
-func Restart(ctx context.Context, name string, stdout io.Writer) error {
+func Restart(ctx context.Context, name string, force Force, stdout io.Writer) error {
 	for _, unit := range append(installedServers(), HostUnit) {
 		if unit.service() != name && unit.service() != name+".service" {
 			continue
 		}
 		state := unitState{Active: true, Enabled: unit.property(ctx, "UnitFileState") == "enabled"}
 		next := change{hostState: hostState{Units: map[Unit]unitState{unit: state}}, Order: []Unit{unit}, Restart: true}
+		next.Force = force.Restart
 		return inWorkDir(func(work string) error { return applyDetached(ctx, next, work, stdout) })
 	}
 	return fmt.Errorf("%q is not an installed node: use hanode or hanode@NAME", name)

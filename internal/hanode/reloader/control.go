@@ -27,6 +27,8 @@ type Request struct {
 	Env []string
 	// Startup asks for Server in the status.
 	Startup bool
+	// Maintenance asks for one step of a drain, a resume or a restart, and not for the status.
+	Maintenance *Maintenance `json:",omitempty"`
 }
 
 // Response is the outcome of a reload, or the node's status.
@@ -39,6 +41,10 @@ type Response struct {
 	Server *child.Startup
 	// Warnings are about the configuration that the node runs with.
 	Warnings []string `json:",omitempty"`
+	// Canary is the result of Maintenance.TimeCanary, or 0 if the server has none.
+	Canary time.Duration `json:",omitempty"`
+	// Busy says what a drain still waits for, or is empty.
+	Busy string `json:",omitempty"`
 }
 
 // ServerFailure is not nil if the model server has exited by itself, and has not come up since.
@@ -77,12 +83,15 @@ func Reload(ctx context.Context, pid int, req Request) (res Response, err error)
 		// As long as this command runs, systemd starts no other reload.
 		return Response{Version: build.Version(), Pending: "'hanode install' waits until it is ready"}, nil
 	}
+	ofReload := res.Warnings
+	res.Warnings = nil
 	_ = retry.Poll(ctx, 100*time.Millisecond, func() bool {
 		if err = reload.Call(ctx, pid, Request{Startup: true}, &res); err == nil && res.ServerFailure() != nil {
 			err = fmt.Errorf("the node has reloaded, but %w", res.ServerFailure())
 		}
 		return err != nil || res.Pending == "" || !wasReady
 	})
+	res.Warnings = append(ofReload, res.Warnings...)
 	if ctx.Err() != nil {
 		return res, fmt.Errorf("the node has reloaded, but is not ready: %s", res.Pending)
 	}

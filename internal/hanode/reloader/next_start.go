@@ -26,12 +26,15 @@ import (
 const nextStartEvery = 10 * time.Second
 
 // Problems implements node.Config.ProblemDetails.
-func (r *Reloader) Problems() []*pb.Problem {
+func (r *Reloader) Problems() (problems []*pb.Problem) {
 	if why := r.nextStart.Load(); why != nil {
-		return []*pb.Problem{problem.New(problem.RestartWouldFail, problem.Subject{},
-			"it would not start again, as after a reboot: %s", *why).Proto()}
+		problems = append(problems, problem.New(problem.RestartWouldFail, problem.Subject{},
+			"it would not start again, as after a reboot: %s", *why).Proto())
 	}
-	return nil
+	for _, p := range r.serverProblems() {
+		problems = append(problems, p.Proto())
+	}
+	return problems
 }
 
 // watchNextStart has the binary on disk check the configuration on disk, whenever one of them or

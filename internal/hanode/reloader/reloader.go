@@ -42,6 +42,7 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/hanode/config"
 	"github.com/hastate/hastate/internal/hanode/exit"
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/process/child"
 	"github.com/hastate/hastate/internal/process/priority"
 	"github.com/hastate/hastate/internal/process/reaper"
@@ -81,11 +82,13 @@ type handover struct {
 	CheckOnly bool
 	// AsksForRoles adds the roleIdentity to the reply of that check. Release 0.6.0 ignores it.
 	AsksForRoles bool
-	NodeID       string
-	DataDir      string
-	Nice         int
-	Server       *child.Released
-	Spare        *child.SpareState
+	// AsksForVersion adds versionMark and the server's fixed version to that reply.
+	AsksForVersion bool
+	NodeID         string
+	DataDir        string
+	Nice           int
+	Server         *child.Released
+	Spare          *child.SpareState
 	// Options replace its own. They are set only for the same binary.
 	Options *config.Options
 	// GateServes is set by an application gate that serves until the next one takes over.
@@ -108,10 +111,16 @@ type Reloader struct {
 	identity string
 	// accepted is the reload in progress.
 	accepted reloadRequest
+	// warnings are for the caller of that reload.
+	warnings []string
 	// released is the model server that keeps running for the next process, or nil.
 	released *child.Released
 	// nextStart is why the node would not start again, or nil.
 	nextStart atomic.Pointer[string]
+	// node is set by Watch.
+	node atomic.Pointer[node.Node]
+	// drain is that of the node's model servers.
+	drain drain
 }
 
 type reloadRequest struct {
@@ -192,6 +201,9 @@ func (r *Reloader) Check(o config.Options, s *child.Child, gateFenced bool) erro
 	if r.previous.AsksForRoles {
 		identity += roleIdentity(o)
 	}
+	if r.previous.AsksForVersion {
+		identity += versionMark + FixedVersion(o)
+	}
 	r.Reply(identity)
 	return nil
 }
@@ -236,6 +248,7 @@ func (r *Reloader) Adopt(s *child.Child, gateFenced bool) (err error) {
 // Watch serves the control socket until stop is called. The returned context ends with
 // node.ErrReload when a reload has been accepted.
 func (r *Reloader) Watch(ctx context.Context, n *node.Node) (_ context.Context, stop func()) {
+	r.node.Store(n)
 	ctx, cancel := context.WithCancelCause(ctx)
 	if r.control == nil {
 		r.Close()
@@ -244,6 +257,10 @@ func (r *Reloader) Watch(ctx context.Context, n *node.Node) (_ context.Context, 
 	requests := make(chan reloadRequest)
 	// stop does not wait for it, because a status request may wait for a stalled disk.
 	go reload.Serve(r.control, func(req Request, respond func(Response)) {
+		if req.Maintenance != nil {
+			go func() { respond(r.maintain(ctx, n, *req.Maintenance)) }() // it ends with ctx
+			return
+		}
 		if !req.Reload {
 			respond(r.status(n, req))
 			return
@@ -279,7 +296,7 @@ func (r *Reloader) status(n *node.Node, req Request) Response {
 		res.Server = new(r.server.Startup())
 	}
 	if req.Startup {
-		res.Warnings = versionWarnings(n, r.options)
+		res.Warnings = append(versionWarnings(n, r.options), problem.Lines(r.versionProblems(n))...)
 	}
 	return res
 }
@@ -342,9 +359,20 @@ func (r *Reloader) prepare(ctx context.Context, n *node.Node, req reloadRequest)
 		return err
 	}
 	reload.Kill(checker)
+	nextIdentity, nextVersion, _ := strings.Cut(nextIdentity, versionMark)
 	nextServer, _, _ := strings.Cut(nextIdentity, "\n")
-	if r.identity != "" && nextServer == r.identity {
+	keepsServer := r.identity != "" && nextServer == r.identity
+	if keepsServer {
 		ctx = serverkept.With(ctx)
+	}
+	if !req.Force {
+		if err := r.guardReload(ctx, n, keepsServer, nextVersion); err != nil {
+			return err
+		}
+	}
+	r.warnings = nil
+	if keepsServer {
+		r.warnings = relabelWarnings(r.options, nextVersion)
 	}
 	if r.identity != "" && nextIdentity == r.identity+roleIdentity(r.options) {
 		ctx = serverkept.WithRoles(ctx)
@@ -356,12 +384,13 @@ func (r *Reloader) prepare(ctx context.Context, n *node.Node, req reloadRequest)
 func (r *Reloader) start(ctx context.Context, req reloadRequest, checkReply *string) (*os.Process, error) {
 	checkOnly := checkReply != nil
 	h := handover{
-		CheckOnly:    checkOnly,
-		AsksForRoles: true,
-		NodeID:       r.options.NodeID,
-		DataDir:      r.options.DataDir,
-		Nice:         priority.Original(),
-		Server:       r.released,
+		CheckOnly:      checkOnly,
+		AsksForRoles:   true,
+		AsksForVersion: true,
+		NodeID:         r.options.NodeID,
+		DataDir:        r.options.DataDir,
+		Nice:           priority.Original(),
+		Server:         r.released,
 	}
 	if r.server != nil {
 		h.Spare = r.server.SpareState()
@@ -430,7 +459,7 @@ func (r *Reloader) Replace(ctx context.Context, n *node.Node) error {
 		r.refuse(r.accepted, failure)
 	} else {
 		r.log.Info("reloaded; the previous process finishes its requests", "pid", next.Pid)
-		r.accepted.respond(Response{})
+		r.accepted.respond(Response{Warnings: r.warnings})
 	}
 	if parent == nil {
 		drain(retireTimeout)

@@ -57,6 +57,7 @@ const (
 // The model servers.
 const (
 	ServerDoesNotExit     Code = "server-does-not-exit"
+	ServerCheckFails      Code = "server-check-fails"
 	ServerCrashLoop       Code = "server-crash-loop"
 	ServerWrongAnswers    Code = "server-wrong-answers"
 	ServerStalled         Code = "server-stalled"
@@ -175,13 +176,14 @@ var catalog = []kind{
 	{code: KeysFile, scope: perCluster},
 
 	{code: ServerDoesNotExit},
-	{code: ServerCrashLoop},
+	{code: ServerCheckFails},
+	{code: ServerCrashLoop, follows: []Code{ServerCheckFails}},
 	{code: ServerWrongAnswers},
 	{code: ServerStalled, follows: and(serverLost, ServerWrongAnswers)},
 	{code: ServerUnresponsive, follows: and(serverLost, ServerStalled)},
 	{code: ServerErrors, follows: and(serverLost, ServerWrongAnswers, ServerStalled)},
 	{code: ServerSlow, follows: and(serverLost, ServerWrongAnswers, ServerStalled)},
-	{code: ServerNotReady, follows: serverTrouble},
+	{code: ServerNotReady, follows: and(serverTrouble, ServerCheckFails)},
 	{code: ServerUnreachable, follows: serverTrouble},
 	{code: ServerWrongModel, follows: serverTrouble},
 	{code: ServerCapacityUnknown, follows: serverTrouble},
