@@ -159,6 +159,7 @@ Exit codes: 0 ok, 1 failed, 2 usage, 3 no leader, 4 outcome unknown, 5 permissio
 		a.modelCmd(), a.rolloutCmd(), a.presetCmd(), a.snapshotCmd(), a.backupCmd(), a.contextCmd(), a.versionCmd(),
 		a.recoverCmd(), a.certCmd(), a.authCmd(), a.auditCmd(), a.dashboardCmd(), a.chartCmd(), a.initCmd(),
 		a.applyCmd(), a.restartCmd(), a.logsCmd(), a.resetCmd(), a.debugCmd(), a.loginCmd(), a.lockoutCmd(),
+		a.hostCmd(),
 	)
 	a.addVersionFlag(root)
 	acceptInputForms(root)

@@ -110,7 +110,7 @@ func (a *app) apply(ctx context.Context, f applyFlags) error {
 		_, _ = fmt.Fprint(a.out, describeSteps(run.Steps))
 	}
 	var problems []string
-	switch unreachable := run.Unreachable(); {
+	switch unreachable := run.Missing(); {
 	case err != nil:
 	case f.dryRun && len(run.Steps) > 0:
 		err = cmp.Or(unreachable, error(adviceError{errDiffers, "run it without --dry-run"}))

@@ -110,6 +110,10 @@ func statusTable(t table, resp *pb.StatusResponse) {
 	} else {
 		nodeStatus(t, resp)
 	}
+	for _, drained := range resp.GetDrainedHosts() {
+		t.line("host %s: drained by %s%s, until 'hactl host resume %[1]s'",
+			drained.GetHost(), drained.GetBy(), problemAge(drained.GetSinceUnixMs()))
+	}
 	unservedLine(t, resp)
 	featureLines(t, resp)
 	for _, warning := range resp.GetWarnings() {

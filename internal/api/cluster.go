@@ -96,6 +96,8 @@ func (s *Services) status(ctx context.Context, req *pb.StatusRequest, checkRoute
 		problems = append(problems, addUnservedRequests(res)...)
 	}
 	problems = slices.Concat(problems, s.addReplicas(res, there), addBackupSettings(res, there.backups), ofFleet)
+	res.DrainedHosts = s.drainedHosts(res.GetMembers())
+	problems = withoutDrained(problems, res)
 	res.Warnings = slices.Concat(
 		res.Warnings,
 		singleHostWarnings(res),

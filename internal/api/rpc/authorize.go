@@ -185,5 +185,6 @@ func (s *Server) audit(ctx context.Context, m *Method, req proto.Message, err er
 // the audit trail. Its other work is done over ssh, where no node sees it.
 func announcesApply(req proto.Message) bool {
 	put, _ := req.(*pb.PutRequest)
-	return put.GetSession().GetGroup() == auth.FleetGroup && strings.HasPrefix(put.GetSession().GetId(), auth.ApplyPrefix)
+	return put.GetSession().GetGroup() == auth.FleetGroup &&
+		strings.HasPrefix(put.GetSession().GetId(), auth.ApplyPrefix)
 }

@@ -136,6 +136,7 @@ func (c *Caller) tailorReply(reply any) {
 			r.AppGates = nil
 			hideKeyNames(r.GetGates())
 			r.Fleet = nil
+			r.DrainedHosts = nil
 		} else if len(r.GetMembers()) > 0 && !c.s.cfg.Policy.AuthEnforced() {
 			r.Warnings = append(r.Warnings, c.s.roleWarning())
 		}

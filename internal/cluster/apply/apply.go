@@ -83,6 +83,8 @@ type Run struct {
 	rolledOut []string
 	// recorded is the revision that the cluster had when it first responded.
 	recorded revision.Revision
+	// drained has the hosts that the cluster has marked as drained.
+	drained revision.Drained
 	// lock is nil until Do has taken it.
 	lock *lock
 	// cancel stops Do.

@@ -8,24 +8,41 @@ import (
 	"slices"
 
 	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/cluster/provision"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // awaitSafeToStop waits until the fleet can do without a host's vote, and without some of its model
 // servers. servers has the node IDs of those. With Force, it does not wait.
 func (r *Run) awaitSafeToStop(ctx context.Context, h *host, servers []string) error {
+	return r.awaitSafe(ctx, h, h.ID, servers)
+}
+
+// awaitSafeToInstall is awaitSafeToStop for new files. Those only reload the host's own node, which keeps
+// its ports and comes back with its old files if the new ones fail. So its vote is hardly missed.
+func (r *Run) awaitSafeToInstall(ctx context.Context, h *host, servers []string) error {
+	// A node restarts to listen on another address.
+	rebinds := (h.installed[provision.KeepalivedFile] == "") != (h.wanted[provision.KeepalivedFile] == "")
+	if rebinds || slices.Contains(servers, h.ID) {
+		return r.awaitSafeToStop(ctx, h, servers)
+	}
+	return r.awaitSafe(ctx, h, "", servers)
+}
+
+// awaitSafe takes the ID of the voter that stops, or "".
+func (r *Run) awaitSafe(ctx context.Context, h *host, voter string, servers []string) error {
 	if r.Force {
 		return nil
 	}
 	// An install restarts the servers one at a time, but a host that leaves stops them together.
 	together := !h.inFile()
 	err := r.awaitStatus(ctx, recoveryTimeout, func(status *pb.StatusResponse) error {
-		return checkSafeToStop(status, h.ID, servers, together, r.cutOff...)
+		return checkSafeToStop(status, voter, servers, together, r.cutOff...)
 	})
 	if err != nil {
 		return Error{
 			Cause: err,
-			Advice: "run apply again when that is repaired or replaced in the file, " +
+			Advice: "run apply again when that is resumed, repaired or replaced in the file, " +
 				"or add --force to accept an interruption",
 		}
 	}

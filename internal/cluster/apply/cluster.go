@@ -53,6 +53,10 @@ func (r *Run) connect(ctx context.Context, timeout time.Duration) error {
 		if err != nil {
 			return err
 		}
+		r.drained, _, err = conn.drained(ctx)
+		if err != nil {
+			return err
+		}
 		r.status, err = conn.status(ctx)
 		return err
 	})

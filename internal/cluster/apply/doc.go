@@ -34,7 +34,8 @@
 // If no cluster responds, Do first writes the directory and starts the stopped hosts. That forms
 // the cluster or restores its quorum, and only then can it take the lock.
 //
-// [Restart], [Logs] and [Reset] use the same inspection, and have no steps.
+// [Restart], [Drain], [Resume], [Logs] and [Reset] use the same inspection, and have no steps. away.go
+// has what a run does about a host that is drained or off.
 //
 // # Commands on a host
 //

@@ -173,7 +173,10 @@ func (c *Copy) rebuild(r *Run, incomplete []seal.Group, purpose Purpose) error {
 	}
 	if err := c.dir.Rebuild(installed, slices.ContainsFunc(r.hosts, (*host).hasClusterData)); err != nil {
 		return Error{
-			Cause:  errors.Join(fmt.Errorf("the hosts are installed, and this directory is new: %w", err), r.Unreachable()),
+			Cause: errors.Join(
+				fmt.Errorf("the hosts are installed, and this directory is new: %w", err),
+				r.Unreachable(),
+			),
 			Advice: "nothing was done: check that the hosts are those of one fleet, or use that fleet's directory",
 		}
 	}

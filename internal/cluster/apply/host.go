@@ -160,7 +160,9 @@ func (h *host) revision() revision.Revision {
 func (h *host) stoppedUnits() []string {
 	units := []string{"hanode"}
 	for _, name := range h.installed.Servers() {
-		units = append(units, "hanode@"+name)
+		if !h.drained() {
+			units = append(units, "hanode@"+name)
+		}
 	}
 	keepsVirtualAddress := h.wanted[provision.KeepalivedFile] != "" && h.installed[provision.KeepalivedFile] != ""
 	if keepsVirtualAddress {

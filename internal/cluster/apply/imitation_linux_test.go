@@ -92,6 +92,9 @@ type machine struct {
 	// facts are further lines of inspectScript, and failing those of checkScript.
 	facts   string
 	failing string
+	// drained keeps the servers stopped, and resumeErr is the result of a resume.
+	drained   bool
+	resumeErr error
 	// parts are those of the directory's sealed copies, by ID.
 	parts map[string]string
 	// bundle is that of an application gate.
@@ -206,6 +209,10 @@ func (m *machine) describe() string {
 	for dir := range m.nodes {
 		text += " " + provision.ServerConfig{Dir: dir}.Unit() + ".service"
 	}
+	text += "\ndrains yes"
+	if m.drained {
+		text += "\ndrained servers"
+	}
 	if len(m.lock) > 0 {
 		text += "\nbusy yes"
 	}
@@ -235,6 +242,8 @@ func (m *machine) change(script string, args []string, stdin []byte) error {
 		if err := m.install(files); err != nil {
 			return errors.Join(err, m.install(previous))
 		}
+	case drainScript:
+		return m.drainOrResume(args[0])
 	case trustScript:
 		return m.replaceTrust(stdin)
 	case reloadScript:
@@ -291,6 +300,9 @@ func (m *machine) install(files provision.Files) error {
 		slices.Reverse(dirs)
 	}
 	for _, dir := range dirs {
+		if m.drained && dir != "" {
+			continue
+		}
 		var kept *imitatedServer
 		if running := m.nodes[dir]; running != nil {
 			if dir != "" && maps.Equal(previous, previous.WithServerOf(files, dir)) {

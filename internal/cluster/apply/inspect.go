@@ -26,6 +26,7 @@ func Inspect(ctx context.Context, options Options) (r *Run, err error) {
 	if err != nil {
 		return r, err
 	}
+	r.skipDrainedNodes()
 	if r.mustRefound() {
 		err = r.refound()
 	} else {
@@ -222,9 +223,11 @@ func (r *Run) connectOnce(ctx context.Context) error {
 }
 
 // Unreachable returns an error if ssh cannot reach a host of the file.
-func (r *Run) Unreachable() error {
+func (r *Run) Unreachable() error { return unreachableError(r.hosts) }
+
+func unreachableError(hosts []*host) error {
 	var errs []error
-	for _, h := range r.hosts {
+	for _, h := range hosts {
 		if h.unreachable() {
 			errs = append(errs, fmt.Errorf("%s is unreachable: %w", h.Address, h.inspectErr))
 		}

@@ -192,7 +192,7 @@ func (r *Run) upgradeStep(h *host, summary string) Step {
 		if h.needsPackage() {
 			return r.installPackage(ctx, h)
 		}
-		return h.change(ctx, r.report, reloadScript, nil)
+		return h.change(ctx, r.report, reloadScript, nil, r.forceRestart(h)...)
 	}
 	return step
 }
@@ -250,7 +250,7 @@ func (r *Run) installSummary(h *host, difference provision.Difference) string {
 		return "finish an interrupted change"
 	case len(stopped) > 0:
 		return "install, and start " + strings.Join(stopped, ", ")
-	case len(difference.Interrupted) > 0:
+	case len(difference.Interrupted) > 0 && !h.drained():
 		nodes := slices.Compact(slices.Clone(difference.Interrupted))
 		return "install, which stops or restarts the servers of " + strings.Join(nodes, ", ")
 	case len(difference.Changes) > 0 || digestDiffers:
@@ -269,14 +269,12 @@ func (r *Run) installStep(h *host, difference provision.Difference) Step {
 		host:    h,
 	}
 	step.do = func(ctx context.Context) error {
-		// Remove servers only while all hosts are reachable, because their replacements may be on
-		// one that is not.
-		if len(difference.Lost) > 0 && !r.Force {
-			if err := r.Unreachable(); err != nil {
+		if len(difference.Lost) > 0 && !r.Force && !h.drained() {
+			if err := r.checkReplacementsRun(); err != nil {
 				return err
 			}
 		}
-		if err := r.awaitSafeToStop(ctx, h, difference.Interrupted); err != nil {
+		if err := r.awaitSafeToInstall(ctx, h, difference.Interrupted); err != nil {
 			return err
 		}
 		release := r.startSpares(ctx, difference.Interrupted)
@@ -295,5 +293,6 @@ func (r *Run) install(ctx context.Context, h *host) error {
 	}
 	// A first install is not forced, so that it refuses to replace what was set up by hand.
 	force := h.isInstalled() || r.Force
-	return h.change(ctx, r.report, installScript, archive(r.withTrustInUse(files)), fmt.Sprint("--force=", force))
+	flags := append(r.forceRestart(h), fmt.Sprint("--force=", force))
+	return h.change(ctx, r.report, installScript, archive(r.withTrustInUse(files)), flags...)
 }

@@ -113,7 +113,11 @@ func (r *Run) removeStep(h *host, nodes []string, summary string) Step {
 				return err
 			}
 		}
-		return nil
+		if !h.inFile() && h.unreachable() {
+			r.report("warning: " + h.Address + " is off, so it keeps hastate: if it boots again, its model servers " +
+				"start and take their GPUs, without getting requests. Remove the package there first")
+		}
+		return r.markDrained(ctx, h.ID, false)
 	}
 	return step
 }
@@ -122,7 +126,7 @@ func (r *Run) removeStep(h *host, nodes []string, summary string) Step {
 func (r *Run) uninstall(ctx context.Context, h *host, nodes []string) error {
 	if h.running() && !r.Force {
 		// Run all three checks, and report the first that fails.
-		unreachableErr := r.Unreachable()
+		unreachableErr := r.checkReplacementsRun()
 		// The wait also refreshes r.status for the check after it.
 		availabilityErr := r.awaitSafeToStop(ctx, h, nodes)
 		votersErr := r.checkVotersRemain(h)

@@ -19,14 +19,15 @@ func Restart(ctx context.Context, options Options, group string, confirm func(qu
 	if err != nil {
 		return err
 	}
-	if err := r.Unreachable(); err != nil && !r.Force {
-		return err
-	}
 	servers := slices.DeleteFunc(r.installedServers(group), func(s server) bool { return len(s.Command) == 0 })
+	if len(servers) == 0 && r.Unreachable() != nil {
+		return r.Unreachable()
+	}
 	if len(servers) == 0 {
 		return Error{
-			Cause:  fmt.Errorf("no node starts a server of the model %q", group),
-			Advice: "name a model that has a command in " + provision.FleetFile + ", and has been applied",
+			Cause: fmt.Errorf("no node starts a server of the model %q", group),
+			Advice: "name a model that has a command in " + provision.FleetFile +
+				", has been applied, and is not only on drained hosts",
 		}
 	}
 	if len(servers) == 1 {
@@ -39,6 +40,10 @@ func Restart(ctx context.Context, options Options, group string, confirm func(qu
 		return err
 	}
 	defer r.Close(ctx)
+	// A host that is off starts its servers anew anyway.
+	if err := unreachableError(slices.DeleteFunc(slices.Clone(r.hosts), r.isOff)); err != nil && !r.Force {
+		return err
+	}
 	ctx, r.cancel = context.WithCancelCause(ctx)
 	defer r.cancel(nil)
 	if err := r.takeLock(ctx); err != nil {
@@ -79,10 +84,10 @@ func (r *Run) checkVersionsStay(servers []server) error {
 }
 
 func (r *Run) restart(ctx context.Context, s server) error {
-	if err := r.awaitSafeToStop(ctx, s.host, []string{s.NodeID}); err != nil {
+	if err := r.awaitSafeToInstall(ctx, s.host, []string{s.NodeID}); err != nil {
 		return err
 	}
 	release := r.startSpares(ctx, []string{s.NodeID})
 	defer release()
-	return s.host.change(ctx, r.report, restartScript, nil, s.Unit())
+	return s.host.change(ctx, r.report, restartScript, nil, append([]string{s.Unit()}, r.forceRestart(s.host)...)...)
 }

@@ -111,7 +111,7 @@ func (r *Run) begin(ctx context.Context) (err error) {
 func (r *Run) takeLock(ctx context.Context) (err error) {
 	r.lock, err = acquireLock(ctx, r.cluster, r.Operator, r.report, r.cancel)
 	if errors.Is(err, errLocked) {
-		return Error{Cause: err, Advice: "wait until it has finished, and get its directory"}
+		return Error{Cause: err, Advice: "wait until that apply, restart or drain has finished"}
 	}
 	return err
 }
@@ -216,6 +216,7 @@ func (r *Run) recordRevision(ctx context.Context) error {
 			next.Pending = append(next.Pending, h.ID)
 		}
 	}
+	r.noteOldFiles(&next)
 
 	err := r.retryFor(ctx, settleTimeout, func() error { return r.cluster.setRevision(ctx, next) })
 	if err != nil {
@@ -327,8 +328,8 @@ func (r *Run) tryStep(ctx context.Context, step *Step) (err error) {
 
 	nodes := r.Plan.Nodes(step.host.Host)
 	// After an upgrade, wait only for the host's own node. The nodes of new servers come with the
-	// install that follows.
-	if step.Action == actionUpgrade {
+	// install that follows, or with the resume of a drained host.
+	if step.Action == actionUpgrade || step.host.drained() {
 		nodes = []string{step.host.ID}
 	}
 	return r.awaitStatus(ctx, settleTimeout, func(status *pb.StatusResponse) error {
@@ -336,12 +337,14 @@ func (r *Run) tryStep(ctx context.Context, step *Step) (err error) {
 	})
 }
 
-// verify returns an error unless all hosts were reached and run their new configuration. It also
-// refreshes r.status.
+// verify returns an error unless all hosts were reached and run their new configuration, or are
+// drained. It also refreshes r.status.
 func (r *Run) verify(ctx context.Context) error {
-	if err := r.Unreachable(); err != nil {
+	if err := r.Missing(); err != nil {
+		r.report("the hosts that ssh reaches have the change")
 		return err
 	}
+	r.reportAway()
 	anyHostChanged := slices.ContainsFunc(r.Steps, Step.changesHost)
 
 	// Give the problems that a change causes time to clear. One that remains does not fail the run,
@@ -353,7 +356,10 @@ func (r *Run) verify(ctx context.Context) error {
 		return nil
 	})
 
-	differing := r.status.GetFleet().GetDifferingHosts()
+	differing := slices.DeleteFunc(slices.Clone(r.status.GetFleet().GetDifferingHosts()), func(id string) bool {
+		h := r.host(id)
+		return h != nil && h.unreachable()
+	})
 	if anyHostChanged && len(differing) > 0 {
 		return Error{
 			Cause:  fmt.Errorf("%s did not take the new configuration", strings.Join(differing, ", ")),

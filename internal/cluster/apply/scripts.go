@@ -31,6 +31,7 @@ var (
 	undoPackageScript = readScripts("common.sh", "package-common.sh", "package-undo.sh")
 	tryPackageScript  = readScripts("common.sh", "package-try.sh")
 	reloadScript      = readScripts("reload.sh")
+	drainScript       = readScripts("drain.sh")
 	restartScript     = readScripts("restart.sh")
 	removeScript      = readScripts("common.sh", "remove.sh", "set-aside.sh")
 	setAsideScript    = readScripts("common.sh", "set-aside.sh")

@@ -20,6 +20,11 @@ import (
 // it serves. restarting has the node IDs of the servers. The spares stay until release is called.
 // A spare that cannot serve is only a warning, because the change may be its repair.
 func (r *Run) startSpares(ctx context.Context, restarting []string) (release func()) {
+	return r.startSparesFor(ctx, func(group string) []string { return sparesToCover(r.status, group, restarting) })
+}
+
+// startSparesFor starts, for each model, the first of its candidates that can serve.
+func (r *Run) startSparesFor(ctx context.Context, candidates func(group string) []string) (release func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var renewals sync.WaitGroup
 	for _, group := range r.status.GetGroups() {
@@ -27,7 +32,7 @@ func (r *Run) startSpares(ctx context.Context, restarting []string) (release fun
 		if _, stays := r.Plan.Models[name]; !stays {
 			continue
 		}
-		reserve := r.startOneSpare(ctx, name, sparesToCover(r.status, name, restarting))
+		reserve := r.startOneSpare(ctx, name, candidates(name))
 		if reserve == nil {
 			continue
 		}
@@ -80,7 +85,7 @@ func (r *Run) startOneSpare(ctx context.Context, group string, spares []string) 
 		return reserve
 	}
 	if len(spares) > 0 {
-		r.report(fmt.Sprintf("warning: %s has no other server, so it pauses during the restart", group))
+		r.report(fmt.Sprintf("warning: no spare of %s can serve, so it pauses unless it has another server", group))
 	}
 	return nil
 }

@@ -86,7 +86,12 @@ func (o *operator) plan(file string, purpose Purpose) (Options, error) {
 	must(o.t, os.WriteFile(filepath.Join(o.home, provision.FleetFile), []byte(file), 0o600))
 	dir, err := provision.OpenDirectory(o.home)
 	must(o.t, err)
-	fetched, err := Fetch(o.t.Context(), Options{standIn: o.run, Progress: ignore, Overwrite: o.overwrite}, dir, purpose)
+	fetched, err := Fetch(
+		o.t.Context(),
+		Options{standIn: o.run, Progress: ignore, Overwrite: o.overwrite},
+		dir,
+		purpose,
+	)
 	if err != nil {
 		return Options{}, err
 	}

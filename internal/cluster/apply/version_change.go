@@ -67,7 +67,7 @@ func (c *versionChange) do(ctx context.Context) error {
 		if getsInstall || !slices.Contains(c.touched, h) {
 			continue
 		}
-		if err := c.awaitSafeToStop(ctx, h, nil); err != nil {
+		if err := c.awaitSafeToInstall(ctx, h, nil); err != nil {
 			return err
 		}
 		if err := c.install(ctx, h); err != nil {
@@ -130,7 +130,8 @@ func (c *versionChange) survey(ctx context.Context) error {
 		if !h.unreachable() {
 			h.inspect(ctx)
 		}
-		if h.unreachable() && !c.Force {
+		// One that is off gets no requests for its old version when it returns: see noteOldFiles.
+		if h.unreachable() && !c.isOff(h) && !c.Force {
 			return c.Unreachable()
 		}
 	}
@@ -261,7 +262,7 @@ func (c *versionChange) pin(ctx context.Context, s *changingServer, version stri
 	if s.has != version {
 		stopping = []string{s.NodeID}
 	}
-	if err := c.awaitSafeToStop(ctx, h, stopping); err != nil {
+	if err := c.awaitSafeToInstall(ctx, h, stopping); err != nil {
 		return err
 	}
 
@@ -276,7 +277,8 @@ func (c *versionChange) pin(ctx context.Context, s *changingServer, version stri
 	s.has = ""
 	s.pinned = true
 	c.touched = append(c.touched, h)
-	if err := h.change(ctx, c.report, installScript, archive(files), "--force=true"); err != nil {
+	flags := append(c.forceRestart(h), "--force=true")
+	if err := h.change(ctx, c.report, installScript, archive(files), flags...); err != nil {
 		return fmt.Errorf("%s with %s: %w", s.NodeID, version, err)
 	}
 	s.has = version

@@ -56,11 +56,11 @@ type server struct {
 	host *host
 }
 
-// installedServers returns the servers of a group on the running hosts.
+// installedServers returns the servers of a group on the running hosts that are not drained.
 func (r *Run) installedServers(group string) (servers []server) {
 	for _, h := range r.allHosts() {
 		for _, installed := range h.installed.ServerConfigs() {
-			if installed.Group == group && h.running() {
+			if installed.Group == group && h.running() && !h.drained() {
 				servers = append(servers, server{installed, h})
 			}
 		}

@@ -31,8 +31,12 @@ func (h *host) virtualAddress() string {
 // checkSELinux warns if keepalived may not ask the node whether it is healthy.
 func (h *host) checkSELinux(found *findings) {
 	if h.virtualAddress() != "" && h.facts["selinux-keepalived"] == "off" {
-		found.add(false, "%s: SELinux denies keepalived's health checks, so this host never takes the virtual address: "+
-			"run 'setsebool -P keepalived_connect_any 1' there", h.Address)
+		found.add(
+			false,
+			"%s: SELinux denies keepalived's health checks, so this host never takes the virtual address: "+
+				"run 'setsebool -P keepalived_connect_any 1' there",
+			h.Address,
+		)
 	}
 }
 

@@ -54,6 +54,9 @@ var (
 	descProblem  = desc("hastate_status_problem",
 		"Problems that hactl status reports with this code and subject. Only on the leader.",
 		"code", "host", "node_id", "group", "key")
+	descDrained = desc("hastate_node_drained",
+		"1 for each node of a drained host, with the group of its model server. Only on the leader.",
+		"node_id", "host", "group")
 )
 
 // Status is a prometheus.Collector for the figures of hactl status. All exported fields are
@@ -77,7 +80,7 @@ type Status struct {
 func (*Status) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
 		descBuild, descNode, descVoters, descReachable, descTolerance, descPeer, descLagEntries, descLagSeconds,
-		descStandbys, descProblems, descProblem,
+		descStandbys, descProblems, descProblem, descDrained,
 	} {
 		ch <- d
 	}
@@ -125,6 +128,15 @@ func (s *Status) Collect(ch chan<- prometheus.Metric) {
 		}
 		for labels, count := range counts {
 			gauge(descProblem, count, labels[:]...)
+		}
+		groupOf := map[string]string{}
+		for _, in := range st.GetInstances() {
+			groupOf[in.GetNodeId()] = in.GetGroup()
+		}
+		for _, drained := range st.GetDrainedHosts() {
+			for _, id := range drained.GetNodeIds() {
+				gauge(descDrained, 1, id, drained.GetHost(), groupOf[id])
+			}
 		}
 		for _, standbys := range st.GetStandbys() {
 			gauge(descStandbys, float64(standbys.GetEligible()), standbys.GetGroup())

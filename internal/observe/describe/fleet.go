@@ -33,7 +33,7 @@ type Server struct {
 	Host string
 	// Name is its node's ID, without the host in front.
 	Name string
-	// Status is Serving, "standby", "unreachable", "ejected", "failing", or the instance's state.
+	// Status is Serving, "standby", "drained", "unreachable", "ejected", "failing", or the instance's state.
 	Status string
 	// Why may explain Status.
 	Why string
@@ -150,6 +150,9 @@ func NewPool(g *pb.Group, st *pb.StatusResponse) (p Pool) {
 				s.GetState() == pb.InstanceState_INSTANCE_STATE_DOWN ||
 				s.GetState() == pb.InstanceState_INSTANCE_STATE_WARM
 			switch {
+			case !m.GetReachable() && isDrained(st, id):
+				s.Status = "drained"
+				s.Why = ""
 			case !m.GetReachable() && s.Load == nil:
 				s.Status = "unreachable"
 				s.Why = ""
@@ -167,6 +170,12 @@ func NewPool(g *pb.Group, st *pb.StatusResponse) (p Pool) {
 		}
 	}
 	return p
+}
+
+func isDrained(st *pb.StatusResponse, node string) bool {
+	return slices.ContainsFunc(st.GetDrainedHosts(), func(h *pb.DrainedHost) bool {
+		return slices.Contains(h.GetNodeIds(), node)
+	})
 }
 
 func instancesByNode(st *pb.StatusResponse, group string) map[string]*pb.Instance {

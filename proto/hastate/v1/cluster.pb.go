@@ -510,8 +510,10 @@ type StatusResponse struct {
 	ProblemSinceUnixMs map[string]int64 `protobuf:"bytes,81,rep,name=problem_since_unix_ms,json=problemSinceUnixMs,proto3" json:"problem_since_unix_ms,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// What is wrong, one entry for each cause. Releases up to 0.6.0 send none.
 	ProblemDetails []*Problem `protobuf:"bytes,82,rep,name=problem_details,json=problemDetails,proto3" json:"problem_details,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The hosts that are out of service on purpose. What follows from that is not among the problems.
+	DrainedHosts  []*DrainedHost `protobuf:"bytes,90,rep,name=drained_hosts,json=drainedHosts,proto3" json:"drained_hosts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -775,6 +777,84 @@ func (x *StatusResponse) GetProblemDetails() []*Problem {
 	return nil
 }
 
+func (x *StatusResponse) GetDrainedHosts() []*DrainedHost {
+	if x != nil {
+		return x.DrainedHosts
+	}
+	return nil
+}
+
+// DrainedHost is a host between "hactl host drain" and "hactl host resume".
+type DrainedHost struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Host  string                 `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`
+	// The members on it.
+	NodeIds []string `protobuf:"bytes,2,rep,name=node_ids,json=nodeIds,proto3" json:"node_ids,omitempty"`
+	// The operator who has drained it.
+	By            string `protobuf:"bytes,3,opt,name=by,proto3" json:"by,omitempty"`
+	SinceUnixMs   int64  `protobuf:"varint,4,opt,name=since_unix_ms,json=sinceUnixMs,proto3" json:"since_unix_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DrainedHost) Reset() {
+	*x = DrainedHost{}
+	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DrainedHost) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DrainedHost) ProtoMessage() {}
+
+func (x *DrainedHost) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DrainedHost.ProtoReflect.Descriptor instead.
+func (*DrainedHost) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *DrainedHost) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *DrainedHost) GetNodeIds() []string {
+	if x != nil {
+		return x.NodeIds
+	}
+	return nil
+}
+
+func (x *DrainedHost) GetBy() string {
+	if x != nil {
+		return x.By
+	}
+	return ""
+}
+
+func (x *DrainedHost) GetSinceUnixMs() int64 {
+	if x != nil {
+		return x.SinceUnixMs
+	}
+	return 0
+}
+
 // Problem is something that an operator should fix. Its subject is host, node_id, group, key and item, of which those
 // that do not apply are empty.
 type Problem struct {
@@ -808,7 +888,7 @@ type Problem struct {
 
 func (x *Problem) Reset() {
 	*x = Problem{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -820,7 +900,7 @@ func (x *Problem) String() string {
 func (*Problem) ProtoMessage() {}
 
 func (x *Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -833,7 +913,7 @@ func (x *Problem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Problem.ProtoReflect.Descriptor instead.
 func (*Problem) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Problem) GetCode() string {
@@ -935,7 +1015,7 @@ type FleetRevision struct {
 
 func (x *FleetRevision) Reset() {
 	*x = FleetRevision{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -947,7 +1027,7 @@ func (x *FleetRevision) String() string {
 func (*FleetRevision) ProtoMessage() {}
 
 func (x *FleetRevision) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -960,7 +1040,7 @@ func (x *FleetRevision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FleetRevision.ProtoReflect.Descriptor instead.
 func (*FleetRevision) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *FleetRevision) GetRevision() uint64 {
@@ -1001,7 +1081,7 @@ type ResumeSupport struct {
 
 func (x *ResumeSupport) Reset() {
 	*x = ResumeSupport{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1013,7 +1093,7 @@ func (x *ResumeSupport) String() string {
 func (*ResumeSupport) ProtoMessage() {}
 
 func (x *ResumeSupport) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1026,7 +1106,7 @@ func (x *ResumeSupport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeSupport.ProtoReflect.Descriptor instead.
 func (*ResumeSupport) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ResumeSupport) GetGroup() string {
@@ -1083,7 +1163,7 @@ type ReplicaLag struct {
 
 func (x *ReplicaLag) Reset() {
 	*x = ReplicaLag{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1095,7 +1175,7 @@ func (x *ReplicaLag) String() string {
 func (*ReplicaLag) ProtoMessage() {}
 
 func (x *ReplicaLag) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1108,7 +1188,7 @@ func (x *ReplicaLag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaLag.ProtoReflect.Descriptor instead.
 func (*ReplicaLag) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ReplicaLag) GetNodeId() string {
@@ -1161,7 +1241,7 @@ type Quorum struct {
 
 func (x *Quorum) Reset() {
 	*x = Quorum{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1173,7 +1253,7 @@ func (x *Quorum) String() string {
 func (*Quorum) ProtoMessage() {}
 
 func (x *Quorum) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1186,7 +1266,7 @@ func (x *Quorum) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quorum.ProtoReflect.Descriptor instead.
 func (*Quorum) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Quorum) GetVoters() uint32 {
@@ -1230,7 +1310,7 @@ type Standbys struct {
 
 func (x *Standbys) Reset() {
 	*x = Standbys{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1242,7 +1322,7 @@ func (x *Standbys) String() string {
 func (*Standbys) ProtoMessage() {}
 
 func (x *Standbys) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1255,7 +1335,7 @@ func (x *Standbys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Standbys.ProtoReflect.Descriptor instead.
 func (*Standbys) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Standbys) GetGroup() string {
@@ -1314,7 +1394,7 @@ type IneligibleStandby struct {
 
 func (x *IneligibleStandby) Reset() {
 	*x = IneligibleStandby{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1326,7 +1406,7 @@ func (x *IneligibleStandby) String() string {
 func (*IneligibleStandby) ProtoMessage() {}
 
 func (x *IneligibleStandby) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1339,7 +1419,7 @@ func (x *IneligibleStandby) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IneligibleStandby.ProtoReflect.Descriptor instead.
 func (*IneligibleStandby) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *IneligibleStandby) GetNodeId() string {
@@ -1373,7 +1453,7 @@ type ListMembersRequest struct {
 
 func (x *ListMembersRequest) Reset() {
 	*x = ListMembersRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1385,7 +1465,7 @@ func (x *ListMembersRequest) String() string {
 func (*ListMembersRequest) ProtoMessage() {}
 
 func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1398,7 +1478,7 @@ func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersRequest.ProtoReflect.Descriptor instead.
 func (*ListMembersRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListMembersRequest) GetLevel() ReadLevel {
@@ -1418,7 +1498,7 @@ type ListMembersResponse struct {
 
 func (x *ListMembersResponse) Reset() {
 	*x = ListMembersResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1430,7 +1510,7 @@ func (x *ListMembersResponse) String() string {
 func (*ListMembersResponse) ProtoMessage() {}
 
 func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1443,7 +1523,7 @@ func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersResponse.ProtoReflect.Descriptor instead.
 func (*ListMembersResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListMembersResponse) GetHeader() *ReplyHeader {
@@ -1472,7 +1552,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1484,7 +1564,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1497,7 +1577,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AddMemberRequest) GetNodeId() string {
@@ -1531,7 +1611,7 @@ type AddMemberResponse struct {
 
 func (x *AddMemberResponse) Reset() {
 	*x = AddMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1543,7 +1623,7 @@ func (x *AddMemberResponse) String() string {
 func (*AddMemberResponse) ProtoMessage() {}
 
 func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1556,7 +1636,7 @@ func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberResponse.ProtoReflect.Descriptor instead.
 func (*AddMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *AddMemberResponse) GetHeader() *ReplyHeader {
@@ -1584,7 +1664,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1596,7 +1676,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1609,7 +1689,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RemoveMemberRequest) GetNodeId() string {
@@ -1635,7 +1715,7 @@ type RemoveMemberResponse struct {
 
 func (x *RemoveMemberResponse) Reset() {
 	*x = RemoveMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1647,7 +1727,7 @@ func (x *RemoveMemberResponse) String() string {
 func (*RemoveMemberResponse) ProtoMessage() {}
 
 func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1660,7 +1740,7 @@ func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberResponse.ProtoReflect.Descriptor instead.
 func (*RemoveMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RemoveMemberResponse) GetHeader() *ReplyHeader {
@@ -1679,7 +1759,7 @@ type PromoteMemberRequest struct {
 
 func (x *PromoteMemberRequest) Reset() {
 	*x = PromoteMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1691,7 +1771,7 @@ func (x *PromoteMemberRequest) String() string {
 func (*PromoteMemberRequest) ProtoMessage() {}
 
 func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1704,7 +1784,7 @@ func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*PromoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PromoteMemberRequest) GetNodeId() string {
@@ -1723,7 +1803,7 @@ type PromoteMemberResponse struct {
 
 func (x *PromoteMemberResponse) Reset() {
 	*x = PromoteMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1735,7 +1815,7 @@ func (x *PromoteMemberResponse) String() string {
 func (*PromoteMemberResponse) ProtoMessage() {}
 
 func (x *PromoteMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1748,7 +1828,7 @@ func (x *PromoteMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberResponse.ProtoReflect.Descriptor instead.
 func (*PromoteMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PromoteMemberResponse) GetHeader() *ReplyHeader {
@@ -1767,7 +1847,7 @@ type DemoteMemberRequest struct {
 
 func (x *DemoteMemberRequest) Reset() {
 	*x = DemoteMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1779,7 +1859,7 @@ func (x *DemoteMemberRequest) String() string {
 func (*DemoteMemberRequest) ProtoMessage() {}
 
 func (x *DemoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1792,7 +1872,7 @@ func (x *DemoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*DemoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DemoteMemberRequest) GetNodeId() string {
@@ -1811,7 +1891,7 @@ type DemoteMemberResponse struct {
 
 func (x *DemoteMemberResponse) Reset() {
 	*x = DemoteMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[22]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1823,7 +1903,7 @@ func (x *DemoteMemberResponse) String() string {
 func (*DemoteMemberResponse) ProtoMessage() {}
 
 func (x *DemoteMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[22]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1836,7 +1916,7 @@ func (x *DemoteMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteMemberResponse.ProtoReflect.Descriptor instead.
 func (*DemoteMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DemoteMemberResponse) GetHeader() *ReplyHeader {
@@ -1856,7 +1936,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[23]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1868,7 +1948,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[23]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1881,7 +1961,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *TransferLeadershipRequest) GetTo() string {
@@ -1901,7 +1981,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[24]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1913,7 +1993,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[24]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1926,7 +2006,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *TransferLeadershipResponse) GetHeader() *ReplyHeader {
@@ -1955,7 +2035,7 @@ type SaveSnapshotRequest struct {
 
 func (x *SaveSnapshotRequest) Reset() {
 	*x = SaveSnapshotRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[25]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1967,7 +2047,7 @@ func (x *SaveSnapshotRequest) String() string {
 func (*SaveSnapshotRequest) ProtoMessage() {}
 
 func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[25]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1980,7 +2060,7 @@ func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SaveSnapshotRequest) GetLevel() ReadLevel {
@@ -2011,7 +2091,7 @@ type SaveSnapshotResponse struct {
 
 func (x *SaveSnapshotResponse) Reset() {
 	*x = SaveSnapshotResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[26]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2023,7 +2103,7 @@ func (x *SaveSnapshotResponse) String() string {
 func (*SaveSnapshotResponse) ProtoMessage() {}
 
 func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[26]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2036,7 +2116,7 @@ func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SaveSnapshotResponse) GetChunk() []byte {
@@ -2070,7 +2150,7 @@ type RestoreSnapshotRequest struct {
 
 func (x *RestoreSnapshotRequest) Reset() {
 	*x = RestoreSnapshotRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[27]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2082,7 +2162,7 @@ func (x *RestoreSnapshotRequest) String() string {
 func (*RestoreSnapshotRequest) ProtoMessage() {}
 
 func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[27]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2095,7 +2175,7 @@ func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *RestoreSnapshotRequest) GetChunk() []byte {
@@ -2119,7 +2199,7 @@ type RestoreSnapshotResponse struct {
 
 func (x *RestoreSnapshotResponse) Reset() {
 	*x = RestoreSnapshotResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[28]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2131,7 +2211,7 @@ func (x *RestoreSnapshotResponse) String() string {
 func (*RestoreSnapshotResponse) ProtoMessage() {}
 
 func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[28]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2144,7 +2224,7 @@ func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RestoreSnapshotResponse) GetHeader() *ReplyHeader {
@@ -2181,7 +2261,7 @@ type GateStatus struct {
 
 func (x *GateStatus) Reset() {
 	*x = GateStatus{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[29]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2193,7 +2273,7 @@ func (x *GateStatus) String() string {
 func (*GateStatus) ProtoMessage() {}
 
 func (x *GateStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[29]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2206,7 +2286,7 @@ func (x *GateStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GateStatus.ProtoReflect.Descriptor instead.
 func (*GateStatus) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GateStatus) GetNodeId() string {
@@ -2252,7 +2332,7 @@ type AppGateStatus struct {
 
 func (x *AppGateStatus) Reset() {
 	*x = AppGateStatus{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[30]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2264,7 +2344,7 @@ func (x *AppGateStatus) String() string {
 func (*AppGateStatus) ProtoMessage() {}
 
 func (x *AppGateStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[30]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2277,7 +2357,7 @@ func (x *AppGateStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppGateStatus.ProtoReflect.Descriptor instead.
 func (*AppGateStatus) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *AppGateStatus) GetId() string {
@@ -2359,7 +2439,7 @@ type GateTraffic struct {
 
 func (x *GateTraffic) Reset() {
 	*x = GateTraffic{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2371,7 +2451,7 @@ func (x *GateTraffic) String() string {
 func (*GateTraffic) ProtoMessage() {}
 
 func (x *GateTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2384,7 +2464,7 @@ func (x *GateTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GateTraffic.ProtoReflect.Descriptor instead.
 func (*GateTraffic) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GateTraffic) GetRequests() *RequestCounts {
@@ -2454,7 +2534,7 @@ type OutcomeCount struct {
 
 func (x *OutcomeCount) Reset() {
 	*x = OutcomeCount{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[32]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2466,7 +2546,7 @@ func (x *OutcomeCount) String() string {
 func (*OutcomeCount) ProtoMessage() {}
 
 func (x *OutcomeCount) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[32]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2479,7 +2559,7 @@ func (x *OutcomeCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutcomeCount.ProtoReflect.Descriptor instead.
 func (*OutcomeCount) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{32}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *OutcomeCount) GetGroup() string {
@@ -2530,7 +2610,7 @@ type GroupTraffic struct {
 
 func (x *GroupTraffic) Reset() {
 	*x = GroupTraffic{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[33]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2542,7 +2622,7 @@ func (x *GroupTraffic) String() string {
 func (*GroupTraffic) ProtoMessage() {}
 
 func (x *GroupTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[33]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2555,7 +2635,7 @@ func (x *GroupTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupTraffic.ProtoReflect.Descriptor instead.
 func (*GroupTraffic) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{33}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *GroupTraffic) GetRequests() *RequestCounts {
@@ -2604,7 +2684,7 @@ type GroupLoad struct {
 
 func (x *GroupLoad) Reset() {
 	*x = GroupLoad{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[34]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2616,7 +2696,7 @@ func (x *GroupLoad) String() string {
 func (*GroupLoad) ProtoMessage() {}
 
 func (x *GroupLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[34]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2629,7 +2709,7 @@ func (x *GroupLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupLoad.ProtoReflect.Descriptor instead.
 func (*GroupLoad) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{34}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *GroupLoad) GetGroup() string {
@@ -2685,7 +2765,7 @@ type ServerLoad struct {
 
 func (x *ServerLoad) Reset() {
 	*x = ServerLoad{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[35]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2697,7 +2777,7 @@ func (x *ServerLoad) String() string {
 func (*ServerLoad) ProtoMessage() {}
 
 func (x *ServerLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[35]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2710,7 +2790,7 @@ func (x *ServerLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerLoad.ProtoReflect.Descriptor instead.
 func (*ServerLoad) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{35}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ServerLoad) GetRunning() uint32 {
@@ -2786,7 +2866,7 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"ask_others\x18\x02 \x01(\bR\taskOthers\x12\x1f\n" +
 	"\vonly_leader\x18\x03 \x01(\bR\n" +
-	"onlyLeader\"\x84\r\n" +
+	"onlyLeader\"\xc2\r\n" +
 	"\x0eStatusResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12\x1d\n" +
 	"\n" +
@@ -2824,13 +2904,19 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\x05fleet\x18F \x01(\v2\x19.hastate.v1.FleetRevisionR\x05fleet\x122\n" +
 	"\auptimes\x18P \x03(\v2\x18.hastate.v1.ServerUptimeR\auptimes\x12e\n" +
 	"\x15problem_since_unix_ms\x18Q \x03(\v22.hastate.v1.StatusResponse.ProblemSinceUnixMsEntryR\x12problemSinceUnixMs\x12<\n" +
-	"\x0fproblem_details\x18R \x03(\v2\x13.hastate.v1.ProblemR\x0eproblemDetails\x1aC\n" +
+	"\x0fproblem_details\x18R \x03(\v2\x13.hastate.v1.ProblemR\x0eproblemDetails\x12<\n" +
+	"\rdrained_hosts\x18Z \x03(\v2\x17.hastate.v1.DrainedHostR\fdrainedHosts\x1aC\n" +
 	"\x15FailingPrimariesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aE\n" +
 	"\x17ProblemSinceUnixMsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\xc2\x02\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"p\n" +
+	"\vDrainedHost\x12\x12\n" +
+	"\x04host\x18\x01 \x01(\tR\x04host\x12\x19\n" +
+	"\bnode_ids\x18\x02 \x03(\tR\anodeIds\x12\x0e\n" +
+	"\x02by\x18\x03 \x01(\tR\x02by\x12\"\n" +
+	"\rsince_unix_ms\x18\x04 \x01(\x03R\vsinceUnixMs\"\xc2\x02\n" +
 	"\aProblem\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x17\n" +
@@ -3010,7 +3096,7 @@ func file_hastate_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
+var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
 var file_hastate_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                    // 0: hastate.v1.MemberRole
 	(*UpgradeClusterRequest)(nil),      // 1: hastate.v1.UpgradeClusterRequest
@@ -3019,124 +3105,126 @@ var file_hastate_v1_cluster_proto_goTypes = []any{
 	(*Member)(nil),                     // 4: hastate.v1.Member
 	(*StatusRequest)(nil),              // 5: hastate.v1.StatusRequest
 	(*StatusResponse)(nil),             // 6: hastate.v1.StatusResponse
-	(*Problem)(nil),                    // 7: hastate.v1.Problem
-	(*FleetRevision)(nil),              // 8: hastate.v1.FleetRevision
-	(*ResumeSupport)(nil),              // 9: hastate.v1.ResumeSupport
-	(*ReplicaLag)(nil),                 // 10: hastate.v1.ReplicaLag
-	(*Quorum)(nil),                     // 11: hastate.v1.Quorum
-	(*Standbys)(nil),                   // 12: hastate.v1.Standbys
-	(*IneligibleStandby)(nil),          // 13: hastate.v1.IneligibleStandby
-	(*ListMembersRequest)(nil),         // 14: hastate.v1.ListMembersRequest
-	(*ListMembersResponse)(nil),        // 15: hastate.v1.ListMembersResponse
-	(*AddMemberRequest)(nil),           // 16: hastate.v1.AddMemberRequest
-	(*AddMemberResponse)(nil),          // 17: hastate.v1.AddMemberResponse
-	(*RemoveMemberRequest)(nil),        // 18: hastate.v1.RemoveMemberRequest
-	(*RemoveMemberResponse)(nil),       // 19: hastate.v1.RemoveMemberResponse
-	(*PromoteMemberRequest)(nil),       // 20: hastate.v1.PromoteMemberRequest
-	(*PromoteMemberResponse)(nil),      // 21: hastate.v1.PromoteMemberResponse
-	(*DemoteMemberRequest)(nil),        // 22: hastate.v1.DemoteMemberRequest
-	(*DemoteMemberResponse)(nil),       // 23: hastate.v1.DemoteMemberResponse
-	(*TransferLeadershipRequest)(nil),  // 24: hastate.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 25: hastate.v1.TransferLeadershipResponse
-	(*SaveSnapshotRequest)(nil),        // 26: hastate.v1.SaveSnapshotRequest
-	(*SaveSnapshotResponse)(nil),       // 27: hastate.v1.SaveSnapshotResponse
-	(*RestoreSnapshotRequest)(nil),     // 28: hastate.v1.RestoreSnapshotRequest
-	(*RestoreSnapshotResponse)(nil),    // 29: hastate.v1.RestoreSnapshotResponse
-	(*GateStatus)(nil),                 // 30: hastate.v1.GateStatus
-	(*AppGateStatus)(nil),              // 31: hastate.v1.AppGateStatus
-	(*GateTraffic)(nil),                // 32: hastate.v1.GateTraffic
-	(*OutcomeCount)(nil),               // 33: hastate.v1.OutcomeCount
-	(*GroupTraffic)(nil),               // 34: hastate.v1.GroupTraffic
-	(*GroupLoad)(nil),                  // 35: hastate.v1.GroupLoad
-	(*ServerLoad)(nil),                 // 36: hastate.v1.ServerLoad
-	nil,                                // 37: hastate.v1.FeatureLevels.MembersEntry
-	nil,                                // 38: hastate.v1.StatusResponse.FailingPrimariesEntry
-	nil,                                // 39: hastate.v1.StatusResponse.ProblemSinceUnixMsEntry
-	nil,                                // 40: hastate.v1.FleetRevision.HostDigestsEntry
-	nil,                                // 41: hastate.v1.Standbys.ModesEntry
-	nil,                                // 42: hastate.v1.GateTraffic.ByGroupEntry
-	(*ReplyHeader)(nil),                // 43: hastate.v1.ReplyHeader
-	(*Group)(nil),                      // 44: hastate.v1.Group
-	(*Instance)(nil),                   // 45: hastate.v1.Instance
-	(*Primary)(nil),                    // 46: hastate.v1.Primary
-	(*Drain)(nil),                      // 47: hastate.v1.Drain
-	(*ServerUptime)(nil),               // 48: hastate.v1.ServerUptime
-	(*Spare)(nil),                      // 49: hastate.v1.Spare
-	(ReadLevel)(0),                     // 50: hastate.v1.ReadLevel
-	(*RequestCounts)(nil),              // 51: hastate.v1.RequestCounts
+	(*DrainedHost)(nil),                // 7: hastate.v1.DrainedHost
+	(*Problem)(nil),                    // 8: hastate.v1.Problem
+	(*FleetRevision)(nil),              // 9: hastate.v1.FleetRevision
+	(*ResumeSupport)(nil),              // 10: hastate.v1.ResumeSupport
+	(*ReplicaLag)(nil),                 // 11: hastate.v1.ReplicaLag
+	(*Quorum)(nil),                     // 12: hastate.v1.Quorum
+	(*Standbys)(nil),                   // 13: hastate.v1.Standbys
+	(*IneligibleStandby)(nil),          // 14: hastate.v1.IneligibleStandby
+	(*ListMembersRequest)(nil),         // 15: hastate.v1.ListMembersRequest
+	(*ListMembersResponse)(nil),        // 16: hastate.v1.ListMembersResponse
+	(*AddMemberRequest)(nil),           // 17: hastate.v1.AddMemberRequest
+	(*AddMemberResponse)(nil),          // 18: hastate.v1.AddMemberResponse
+	(*RemoveMemberRequest)(nil),        // 19: hastate.v1.RemoveMemberRequest
+	(*RemoveMemberResponse)(nil),       // 20: hastate.v1.RemoveMemberResponse
+	(*PromoteMemberRequest)(nil),       // 21: hastate.v1.PromoteMemberRequest
+	(*PromoteMemberResponse)(nil),      // 22: hastate.v1.PromoteMemberResponse
+	(*DemoteMemberRequest)(nil),        // 23: hastate.v1.DemoteMemberRequest
+	(*DemoteMemberResponse)(nil),       // 24: hastate.v1.DemoteMemberResponse
+	(*TransferLeadershipRequest)(nil),  // 25: hastate.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 26: hastate.v1.TransferLeadershipResponse
+	(*SaveSnapshotRequest)(nil),        // 27: hastate.v1.SaveSnapshotRequest
+	(*SaveSnapshotResponse)(nil),       // 28: hastate.v1.SaveSnapshotResponse
+	(*RestoreSnapshotRequest)(nil),     // 29: hastate.v1.RestoreSnapshotRequest
+	(*RestoreSnapshotResponse)(nil),    // 30: hastate.v1.RestoreSnapshotResponse
+	(*GateStatus)(nil),                 // 31: hastate.v1.GateStatus
+	(*AppGateStatus)(nil),              // 32: hastate.v1.AppGateStatus
+	(*GateTraffic)(nil),                // 33: hastate.v1.GateTraffic
+	(*OutcomeCount)(nil),               // 34: hastate.v1.OutcomeCount
+	(*GroupTraffic)(nil),               // 35: hastate.v1.GroupTraffic
+	(*GroupLoad)(nil),                  // 36: hastate.v1.GroupLoad
+	(*ServerLoad)(nil),                 // 37: hastate.v1.ServerLoad
+	nil,                                // 38: hastate.v1.FeatureLevels.MembersEntry
+	nil,                                // 39: hastate.v1.StatusResponse.FailingPrimariesEntry
+	nil,                                // 40: hastate.v1.StatusResponse.ProblemSinceUnixMsEntry
+	nil,                                // 41: hastate.v1.FleetRevision.HostDigestsEntry
+	nil,                                // 42: hastate.v1.Standbys.ModesEntry
+	nil,                                // 43: hastate.v1.GateTraffic.ByGroupEntry
+	(*ReplyHeader)(nil),                // 44: hastate.v1.ReplyHeader
+	(*Group)(nil),                      // 45: hastate.v1.Group
+	(*Instance)(nil),                   // 46: hastate.v1.Instance
+	(*Primary)(nil),                    // 47: hastate.v1.Primary
+	(*Drain)(nil),                      // 48: hastate.v1.Drain
+	(*ServerUptime)(nil),               // 49: hastate.v1.ServerUptime
+	(*Spare)(nil),                      // 50: hastate.v1.Spare
+	(ReadLevel)(0),                     // 51: hastate.v1.ReadLevel
+	(*RequestCounts)(nil),              // 52: hastate.v1.RequestCounts
 }
 var file_hastate_v1_cluster_proto_depIdxs = []int32{
-	43, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
-	37, // 1: hastate.v1.FeatureLevels.members:type_name -> hastate.v1.FeatureLevels.MembersEntry
+	44, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
+	38, // 1: hastate.v1.FeatureLevels.members:type_name -> hastate.v1.FeatureLevels.MembersEntry
 	0,  // 2: hastate.v1.Member.role:type_name -> hastate.v1.MemberRole
-	43, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
+	44, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
 	4,  // 4: hastate.v1.StatusResponse.members:type_name -> hastate.v1.Member
-	44, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
-	45, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
-	46, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
-	47, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
-	11, // 9: hastate.v1.StatusResponse.quorum:type_name -> hastate.v1.Quorum
-	12, // 10: hastate.v1.StatusResponse.standbys:type_name -> hastate.v1.Standbys
+	45, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
+	46, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
+	47, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
+	48, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
+	12, // 9: hastate.v1.StatusResponse.quorum:type_name -> hastate.v1.Quorum
+	13, // 10: hastate.v1.StatusResponse.standbys:type_name -> hastate.v1.Standbys
 	3,  // 11: hastate.v1.StatusResponse.feature_levels:type_name -> hastate.v1.FeatureLevels
-	10, // 12: hastate.v1.StatusResponse.replicas:type_name -> hastate.v1.ReplicaLag
-	30, // 13: hastate.v1.StatusResponse.gates:type_name -> hastate.v1.GateStatus
-	38, // 14: hastate.v1.StatusResponse.failing_primaries:type_name -> hastate.v1.StatusResponse.FailingPrimariesEntry
-	9,  // 15: hastate.v1.StatusResponse.resume_support:type_name -> hastate.v1.ResumeSupport
-	31, // 16: hastate.v1.StatusResponse.app_gates:type_name -> hastate.v1.AppGateStatus
-	8,  // 17: hastate.v1.StatusResponse.fleet:type_name -> hastate.v1.FleetRevision
-	48, // 18: hastate.v1.StatusResponse.uptimes:type_name -> hastate.v1.ServerUptime
-	39, // 19: hastate.v1.StatusResponse.problem_since_unix_ms:type_name -> hastate.v1.StatusResponse.ProblemSinceUnixMsEntry
-	7,  // 20: hastate.v1.StatusResponse.problem_details:type_name -> hastate.v1.Problem
-	7,  // 21: hastate.v1.Problem.related:type_name -> hastate.v1.Problem
-	40, // 22: hastate.v1.FleetRevision.host_digests:type_name -> hastate.v1.FleetRevision.HostDigestsEntry
-	13, // 23: hastate.v1.Standbys.ineligible:type_name -> hastate.v1.IneligibleStandby
-	41, // 24: hastate.v1.Standbys.modes:type_name -> hastate.v1.Standbys.ModesEntry
-	49, // 25: hastate.v1.Standbys.spares:type_name -> hastate.v1.Spare
-	50, // 26: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
-	43, // 27: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
-	4,  // 28: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
-	43, // 29: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	4,  // 30: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
-	43, // 31: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	43, // 32: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	43, // 33: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	43, // 34: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
-	50, // 35: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
-	43, // 36: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
-	32, // 37: hastate.v1.GateStatus.traffic:type_name -> hastate.v1.GateTraffic
-	32, // 38: hastate.v1.AppGateStatus.traffic:type_name -> hastate.v1.GateTraffic
-	51, // 39: hastate.v1.GateTraffic.requests:type_name -> hastate.v1.RequestCounts
-	35, // 40: hastate.v1.GateTraffic.groups:type_name -> hastate.v1.GroupLoad
-	42, // 41: hastate.v1.GateTraffic.by_group:type_name -> hastate.v1.GateTraffic.ByGroupEntry
-	33, // 42: hastate.v1.GateTraffic.outcomes:type_name -> hastate.v1.OutcomeCount
-	51, // 43: hastate.v1.GroupTraffic.requests:type_name -> hastate.v1.RequestCounts
-	36, // 44: hastate.v1.GroupLoad.server:type_name -> hastate.v1.ServerLoad
-	34, // 45: hastate.v1.GateTraffic.ByGroupEntry.value:type_name -> hastate.v1.GroupTraffic
-	5,  // 46: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
-	14, // 47: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
-	16, // 48: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
-	18, // 49: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
-	20, // 50: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
-	22, // 51: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
-	24, // 52: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
-	26, // 53: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
-	28, // 54: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
-	1,  // 55: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
-	6,  // 56: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
-	15, // 57: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
-	17, // 58: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
-	19, // 59: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
-	21, // 60: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
-	23, // 61: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
-	25, // 62: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
-	27, // 63: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
-	29, // 64: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
-	2,  // 65: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
-	56, // [56:66] is the sub-list for method output_type
-	46, // [46:56] is the sub-list for method input_type
-	46, // [46:46] is the sub-list for extension type_name
-	46, // [46:46] is the sub-list for extension extendee
-	0,  // [0:46] is the sub-list for field type_name
+	11, // 12: hastate.v1.StatusResponse.replicas:type_name -> hastate.v1.ReplicaLag
+	31, // 13: hastate.v1.StatusResponse.gates:type_name -> hastate.v1.GateStatus
+	39, // 14: hastate.v1.StatusResponse.failing_primaries:type_name -> hastate.v1.StatusResponse.FailingPrimariesEntry
+	10, // 15: hastate.v1.StatusResponse.resume_support:type_name -> hastate.v1.ResumeSupport
+	32, // 16: hastate.v1.StatusResponse.app_gates:type_name -> hastate.v1.AppGateStatus
+	9,  // 17: hastate.v1.StatusResponse.fleet:type_name -> hastate.v1.FleetRevision
+	49, // 18: hastate.v1.StatusResponse.uptimes:type_name -> hastate.v1.ServerUptime
+	40, // 19: hastate.v1.StatusResponse.problem_since_unix_ms:type_name -> hastate.v1.StatusResponse.ProblemSinceUnixMsEntry
+	8,  // 20: hastate.v1.StatusResponse.problem_details:type_name -> hastate.v1.Problem
+	7,  // 21: hastate.v1.StatusResponse.drained_hosts:type_name -> hastate.v1.DrainedHost
+	8,  // 22: hastate.v1.Problem.related:type_name -> hastate.v1.Problem
+	41, // 23: hastate.v1.FleetRevision.host_digests:type_name -> hastate.v1.FleetRevision.HostDigestsEntry
+	14, // 24: hastate.v1.Standbys.ineligible:type_name -> hastate.v1.IneligibleStandby
+	42, // 25: hastate.v1.Standbys.modes:type_name -> hastate.v1.Standbys.ModesEntry
+	50, // 26: hastate.v1.Standbys.spares:type_name -> hastate.v1.Spare
+	51, // 27: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
+	44, // 28: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
+	4,  // 29: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
+	44, // 30: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	4,  // 31: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
+	44, // 32: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	44, // 33: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	44, // 34: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	44, // 35: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
+	51, // 36: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
+	44, // 37: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
+	33, // 38: hastate.v1.GateStatus.traffic:type_name -> hastate.v1.GateTraffic
+	33, // 39: hastate.v1.AppGateStatus.traffic:type_name -> hastate.v1.GateTraffic
+	52, // 40: hastate.v1.GateTraffic.requests:type_name -> hastate.v1.RequestCounts
+	36, // 41: hastate.v1.GateTraffic.groups:type_name -> hastate.v1.GroupLoad
+	43, // 42: hastate.v1.GateTraffic.by_group:type_name -> hastate.v1.GateTraffic.ByGroupEntry
+	34, // 43: hastate.v1.GateTraffic.outcomes:type_name -> hastate.v1.OutcomeCount
+	52, // 44: hastate.v1.GroupTraffic.requests:type_name -> hastate.v1.RequestCounts
+	37, // 45: hastate.v1.GroupLoad.server:type_name -> hastate.v1.ServerLoad
+	35, // 46: hastate.v1.GateTraffic.ByGroupEntry.value:type_name -> hastate.v1.GroupTraffic
+	5,  // 47: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
+	15, // 48: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
+	17, // 49: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
+	19, // 50: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
+	21, // 51: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
+	23, // 52: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
+	25, // 53: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
+	27, // 54: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
+	29, // 55: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
+	1,  // 56: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
+	6,  // 57: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
+	16, // 58: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
+	18, // 59: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
+	20, // 60: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
+	22, // 61: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
+	24, // 62: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
+	26, // 63: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
+	28, // 64: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
+	30, // 65: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
+	2,  // 66: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
+	57, // [57:67] is the sub-list for method output_type
+	47, // [47:57] is the sub-list for method input_type
+	47, // [47:47] is the sub-list for extension type_name
+	47, // [47:47] is the sub-list for extension extendee
+	0,  // [0:47] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_cluster_proto_init() }
@@ -3153,7 +3241,7 @@ func file_hastate_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_cluster_proto_rawDesc), len(file_hastate_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   42,
+			NumMessages:   43,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
