@@ -21,11 +21,19 @@ groups:
         annotations:
           summary: "{{ $labels.hastate_cluster }} has no Raft leader."
           runbook_url: https://github.com/hastate/hastate/blob/main/docs/monitoring.md#quorum
+      # A drained host may be off. The last clause is true if no other member is down.
       - alert: HastateNoFailureTolerance
         expr: |
           max by (hastate_cluster) (hastate_failure_tolerance) == 0
           and max by (hastate_cluster) (hastate_voters) > 2
           and max by (hastate_cluster) (hastate_raft_leader) == 1
+          unless (
+            max by (hastate_cluster) (max_over_time(hastate_node_drained[1m]))
+            unless on (hastate_cluster) (
+              max by (hastate_cluster, peer) (hastate_peer_reachable) == 0
+              unless on (hastate_cluster, peer) label_replace(max_over_time(hastate_node_drained[1m]), "peer", "$1", "node_id", "(.*)")
+            )
+          )
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -33,7 +41,9 @@ groups:
           runbook_url: https://github.com/hastate/hastate/blob/main/docs/monitoring.md#quorum
       # The maximum ignores an isolated node, which reaches no peer.
       - alert: HastateMemberDown
-        expr: max by (hastate_cluster, peer) (hastate_peer_reachable) == 0
+        expr: |
+          max by (hastate_cluster, peer) (hastate_peer_reachable) == 0
+          unless on (hastate_cluster, peer) label_replace(max_over_time(hastate_node_drained[1m]), "peer", "$1", "node_id", "(.*)")
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -43,6 +53,10 @@ groups:
         expr: |
           up{hastate_cluster!=""} == 0
           and on (hastate_cluster) up == 1
+          unless on (hastate_cluster, instance) (
+            label_replace(up{hastate_cluster!=""}, "host", "$1", "instance", `\[?(.*?)\]?:\d+`)
+            and on (hastate_cluster, host) max_over_time(hastate_node_drained[1m])
+          )
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -93,7 +107,9 @@ groups:
           summary: "The primary of group {{ $labels.group }} in {{ $labels.hastate_cluster }} does not serve clients."
           runbook_url: https://github.com/hastate/hastate/blob/main/docs/monitoring.md#groups
       - alert: HastateNoStandby
-        expr: max by (hastate_cluster, group) (max_over_time(hastate_group_eligible_standbys[1m])) == 0
+        expr: |
+          max by (hastate_cluster, group) (max_over_time(hastate_group_eligible_standbys[1m])) == 0
+          unless on (hastate_cluster, group) max_over_time(hastate_node_drained[1m])
         for: 5m
         labels: {severity: warning}
         annotations:

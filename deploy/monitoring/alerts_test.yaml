@@ -36,6 +36,39 @@ tests:
         eval_time: 10m
         exp_samples:
           - {labels: '{alertname="HastateScrapeFailing", hastate_cluster="a", instance="a1"}', value: 1}
+  - name: a drained host is off; in cluster a, another host is down too
+    interval: 30s
+    input_series:
+      - {series: 'up{hastate_cluster="a", instance="10.0.0.1:7101"}', values: 1x20}
+      - {series: 'up{hastate_cluster="a", instance="10.0.0.2:7101"}', values: 0x20}
+      - {series: 'up{hastate_cluster="a", instance="10.0.0.3:7101"}', values: 0x20}
+      - {series: 'hastate_raft_leader{hastate_cluster="a", instance="10.0.0.1:7101"}', values: 1x20}
+      - {series: 'hastate_voters{hastate_cluster="a", instance="10.0.0.1:7101"}', values: 5x20}
+      - {series: 'hastate_failure_tolerance{hastate_cluster="a", instance="10.0.0.1:7101"}', values: 0x20}
+      - {series: 'hastate_node_drained{hastate_cluster="a", instance="10.0.0.1:7101", node_id="n2", host="10.0.0.2", group="g"}', values: 1x20}
+      - {series: 'hastate_peer_reachable{hastate_cluster="a", instance="10.0.0.1:7101", peer="n2"}', values: 0x20}
+      - {series: 'hastate_peer_reachable{hastate_cluster="a", instance="10.0.0.1:7101", peer="n3"}', values: 0x20}
+      - {series: 'hastate_group_eligible_standbys{hastate_cluster="a", instance="10.0.0.1:7101", group="g"}', values: 0x20}
+      - {series: 'up{hastate_cluster="b", instance="10.0.0.1:7101"}', values: 1x20}
+      - {series: 'up{hastate_cluster="b", instance="10.0.0.2:7101"}', values: 0x20}
+      - {series: 'up{hastate_cluster="b", instance="[fd00::2]:7102"}', values: 0x20}
+      - {series: 'hastate_raft_leader{hastate_cluster="b", instance="10.0.0.1:7101"}', values: 1x20}
+      - {series: 'hastate_voters{hastate_cluster="b", instance="10.0.0.1:7101"}', values: 3x20}
+      - {series: 'hastate_failure_tolerance{hastate_cluster="b", instance="10.0.0.1:7101"}', values: 0x20}
+      - {series: 'hastate_node_drained{hastate_cluster="b", instance="10.0.0.1:7101", node_id="n2", host="10.0.0.2", group="g"}', values: 1x20}
+      - {series: 'hastate_peer_reachable{hastate_cluster="b", instance="10.0.0.1:7101", peer="n2"}', values: 0x20}
+      - {series: 'hastate_peer_reachable{hastate_cluster="b", instance="10.0.0.1:7101", peer="n3"}', values: 1x20}
+      - {series: 'hastate_group_eligible_standbys{hastate_cluster="b", instance="10.0.0.1:7101", group="g"}', values: 0x20}
+      - {series: 'hastate_node_drained{hastate_cluster="b", instance="10.0.0.1:7101", node_id="n4", host="fd00::2"}', values: 1x20}
+      - {series: 'hastate_group_eligible_standbys{hastate_cluster="a", instance="10.0.0.1:7101", group="other"}', values: 0x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="HastateNoFailureTolerance", hastate_cluster="a"}', value: 1}
+          - {labels: '{alertname="HastateMemberDown", hastate_cluster="a", peer="n3"}', value: 1}
+          - {labels: '{alertname="HastateScrapeFailing", hastate_cluster="a", instance="10.0.0.3:7101"}', value: 1}
+          - {labels: '{alertname="HastateNoStandby", hastate_cluster="a", group="other"}', value: 1}
   - name: quorum is lost
     interval: 30s
     input_series:
