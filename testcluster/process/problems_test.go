@@ -84,7 +84,9 @@ func testOneLine(t *testing.T, hactl, victim, others string) {
 				r := f.run(hactlPath, "status", "--check")
 				lines = problemLine.FindAllString(r.stdout, -1)
 				if r.code != 7 || len(lines) != 1 || !strings.HasSuffix(lines[0], "["+string(fault.code)+"]") {
-					t.Logf("exit code %d with %q", r.code, lines)
+					if len(lines) > 0 {
+						t.Logf("meanwhile: %q", lines)
+					}
 					since = time.Time{}
 					return errors.New(r.String())
 				}
@@ -216,12 +218,12 @@ func (f *troubledFleet) fillDisk() {
 	}
 	fill(f.t, f.disk)
 
-	value := strings.Repeat("x", 100<<10)
+	value := strings.Repeat("x", 60<<10)
 	eventuallyWithin(f.t, startTimeout, "a write to fail", func() error {
 		r := f.run(hactlPath, "session", "put", "filler", value, "--group", "chat")
 		for _, node := range f.victims {
-			if !strings.Contains(node.Tail(), "no space left on device") {
-				return errors.New(r.String())
+			if !strings.Contains(node.Tail(), "storage is stalled") {
+				return fmt.Errorf("the last write: %s", r.stderr)
 			}
 		}
 		return nil
