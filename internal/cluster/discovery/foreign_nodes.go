@@ -12,8 +12,10 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/health/problem"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 const (
@@ -75,13 +77,27 @@ func (f *foreignNodes) problems(now clock.Instant) []problem.Problem {
 	return problems
 }
 
-// foreignRefusal matches the error of checkSameCluster, which release 0.1.0 words the same way.
+// refuseForeign returns the refusal of another cluster's node. Its detail names this node's cluster.
+func refuseForeign(cluster string, why error) error {
+	refusal, err := status.Convert(hastate.ToStatus(why)).WithDetails(&pb.ReplyHeader{ClusterId: cluster})
+	if err != nil {
+		return why
+	}
+	return refusal.Err()
+}
+
+// foreignRefusal matches that refusal from releases up to 0.6.0, which send no detail.
 var foreignRefusal = regexp.MustCompile(`belongs to cluster \S+, this is cluster ([^\s:]+)`)
 
 // foreignClusterIn returns the cluster of a node that has refused a Hello as another cluster's.
 func foreignClusterIn(err error) (string, bool) {
 	if status.Code(err) != codes.FailedPrecondition {
 		return "", false
+	}
+	for _, detail := range status.Convert(err).Details() {
+		if header, ok := detail.(*pb.ReplyHeader); ok {
+			return header.GetClusterId(), true
+		}
 	}
 	match := foreignRefusal.FindStringSubmatch(status.Convert(err).Message())
 	if match == nil {

@@ -18,8 +18,9 @@ func (d *Discovery) checkSameCluster(req *pb.HelloRequest) error {
 	mine := d.identity.ClusterID()
 	if mine != "" && req.GetClusterId() != "" && req.GetClusterId() != mine {
 		d.noteForeignCaller(req)
-		return fmt.Errorf("%w: node %q belongs to cluster %s, this is cluster %s: correct its join list",
-			hastate.ErrPrecondition, req.GetNodeId(), req.GetClusterId(), mine)
+		return refuseForeign(mine, fmt.Errorf("%w: node %q belongs to cluster %s, this is cluster %s: "+
+			"correct its join list",
+			hastate.ErrPrecondition, req.GetNodeId(), req.GetClusterId(), mine))
 	}
 	return input.CheckName("node id", req.GetNodeId())
 }

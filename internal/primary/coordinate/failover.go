@@ -15,6 +15,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/state/cause"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -140,12 +141,12 @@ func (c *Coordinator) replacement(
 		never:   holder,
 		force:   req.GetForce(),
 		patient: true,
-		reason:  "operator: failover",
+		reason:  cause.OperatorPrefix + "failover",
 		by:      byOperator,
 		since:   c.cfg.Clock.Now(),
 	}
 	if req.GetReason() != "" {
-		ch.reason = input.RecordText("operator: " + req.GetReason())
+		ch.reason = input.RecordText(cause.OperatorPrefix + req.GetReason())
 	}
 	alone := !slices.ContainsFunc(c.cfg.State.Instances(name), func(i *pb.Instance) bool {
 		return i.GetNodeId() != holder

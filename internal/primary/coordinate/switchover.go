@@ -36,7 +36,7 @@ const byOperator = "operator"
 // holder. If the target cannot serve, the former primary gets it back, or else
 // the best candidate, and the error says where primaryship is.
 func (c *Coordinator) Switchover(ctx context.Context, req *pb.SwitchoverRequest) (*pb.Transition, error) {
-	reason := byOperator + ": " + cmp.Or(req.GetReason(), "switchover")
+	reason := cause.OperatorPrefix + cmp.Or(req.GetReason(), "switchover")
 	m := move{to: req.GetTo(), reason: reason, by: byOperator, reservesSpare: !cause.StepsBack(reason)}
 	return c.moveTo(ctx, groupName(req.GetGroup()), m)
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/state/cause"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -205,7 +206,7 @@ func (m *machine) takeUpGrant(now clock.Instant) {
 		m.lease = election.NewLease(m.group, grant.GetEpoch(), ttl, 0)
 		m.hold.mayBePromoted = true
 		m.hold.promoteReturnedAt = now
-		m.abortAndRelease(now, "the node was restarted")
+		m.abortAndRelease(now, cause.NodeRestartedText)
 		return
 	}
 

@@ -179,13 +179,14 @@ var holderMutants = []Mutant{
 		m.lease = election.NewLease(m.group, grant.GetEpoch(), ttl, 0)
 		m.hold.mayBePromoted = true
 		m.hold.promoteReturnedAt = now
-		m.abortAndRelease(now, "the node was restarted")
+		m.abortAndRelease(now, cause.NodeRestartedText)
 		return
 	}
 
 	// The lease counts from the consent, not from the arrival of the grant.
 	given := m.consents[index]`,
-			New: `	given := consent{number: grant.GetNomination(), leaseStart: now}
+			New: `	_ = cause.NodeRestartedText // keeps the import in use
+	given := consent{number: grant.GetNomination(), leaseStart: now}
 	if index >= 0 {
 		given = m.consents[index]
 	}`,

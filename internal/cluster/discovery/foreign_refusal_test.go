@@ -1,0 +1,26 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package discovery
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/hastate/hastate"
+)
+
+func TestForeignClusterIn(t *testing.T) {
+	refusal := func(text string) error { return fmt.Errorf("%w: %s", hastate.ErrPrecondition, text) }
+	for name, c := range map[string]struct {
+		err  error
+		want string
+	}{
+		"any wording":     {refuseForeign("b", refusal("go away")), "b"},
+		"release 0.6.0":   {refusal(`node "n1" belongs to cluster a, this is cluster b: correct its join list`), "b"},
+		"another refusal": {refusal("go away"), ""},
+	} {
+		if got, ok := foreignClusterIn(hastate.ToStatus(c.err)); got != c.want || ok != (c.want != "") {
+			t.Errorf("%s: got %q, %v", name, got, ok)
+		}
+	}
+}
