@@ -129,7 +129,7 @@ test("dashboard", async (t) => {
     await cluster.kill(cluster.nodes[victim]);
     await see("#timeline li", new RegExp(`failover\\s+${victim} → n[\\s\\S]*detect \\d[\\s\\S]*promote \\d`));
     await see(".verdict li", `member ${victim} at`);
-    await see(".verdict li", /^\s*Since \d+:\d\d.*member/);
+    await see(".verdict li", /^\s*node-unreachable\s+Since \d+:\d\d.*member/);
     await see("h1", "Serving, with 1 problem");
     await see("#servers li", new RegExp(`unreachable\\s+${victim}[\\s\\S]*not back yet`));
     await see("#status li", new RegExp(`${victim}\\s+unreachable`));
@@ -152,6 +152,26 @@ test("dashboard", async (t) => {
     await later.close();
   });
 
+  await step("leaves no panel blank while a node is down", async () => {
+    const opened = await browser.newPage();
+    opened.setDefaultTimeout(60000);
+    let releaseStatus;
+    const released = new Promise((resolve) => (releaseStatus = resolve));
+    await opened.route("**/panels/status*", (route) => released.then(() => route.continue()));
+    await opened.goto(dashboard.url);
+    const panels = await opened.locator("section[data-seconds]").all();
+    assert.notEqual(panels.length, 0);
+
+    // The lower panels are loaded after the status, which a lost host delays.
+    for (const panel of panels) assert.match(await panel.innerText(), /Waiting for the cluster/);
+    releaseStatus();
+    for (const panel of panels) {
+      await panel.locator("> div", { hasText: /\S/ }).waitFor();
+      await panel.locator("> .loading").waitFor({ state: "hidden" });
+    }
+    await opened.close();
+  });
+
   await step("fits a phone and has a dark theme", async () => {
     await page.setViewportSize({ width: 320, height: 640 });
     assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 320);
@@ -166,7 +186,7 @@ test("dashboard", async (t) => {
     for (const node of survivors) node.kill("SIGSTOP");
     await see("#status > .stale", /Stale data from .*no node responds/);
     await see("h1", "Status unknown");
-    await see("#timeline > .stale", "Stale data from");
+    await see("#timeline > .stale", /Stale data from .*status is unavailable/);
     assert.equal(await page.locator("#status button:enabled").count(), 0);
     assert.match(await page.title(), /^Stale/);
     await cluster.kill(survivors[0]);
