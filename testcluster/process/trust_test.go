@@ -71,11 +71,12 @@ func TestTrust_RemovedCA(t *testing.T) {
 	if status.Code(err) != codes.Unavailable {
 		t.Errorf("the client of the removed CA was not disconnected: %v", err)
 	}
-	admin.awaitOutput("new TLS connections to", "status")
+	admin.awaitOutput("related: n1: new TLS connections to", "status", "-o", "wide")
+	admin.awaitOutput("fix the CA file, before any node restarts", "status")
 	admin.ok("session", "put", "s", "the quorum still works")
 	trust(old, next)
 	eventually(t, "a clean status", func() error {
-		if out := admin.ok("status"); strings.Contains(out, "TLS") {
+		if out := admin.ok("status"); strings.Contains(out, "problem:") {
 			return errors.New(out)
 		}
 		return nil

@@ -192,7 +192,8 @@ func rejection(files Files, clientOnly bool, pair tls.Certificate, roots *x509.C
 		}
 		return fmt.Sprintf(
 			"tls certificate %s is not signed by a CA in %s, so peers that use this CA file reject it (%v): "+
-				"issue it from that CA, add missing intermediate certificates to it, or fix the CA file",
+				"issue it from that CA, add missing intermediate certificates to it, or fix the CA file, "+
+				"before any node restarts",
 			files.Cert,
 			files.CA, err,
 		)
