@@ -32,6 +32,7 @@ import (
 	"syscall"
 
 	"github.com/hastate/hastate/internal/base/build"
+	"github.com/hastate/hastate/internal/base/fsutil"
 	"github.com/hastate/hastate/internal/hanode/config"
 )
 
@@ -87,6 +88,9 @@ func (p *Plan) Install(ctx context.Context, force Force, stdout, stderr io.Write
 	}
 	if _, ok := p.files[keepalivedPath]; ok {
 		started += " and keepalived"
+	}
+	if fsutil.IsFile(drainedPath) {
+		started = "no model server, because this host is drained"
 	}
 	fmt.Fprintf(stdout, "installed to %s, and started %s. Logs: journalctl -u %s\n", configDir, started, logs)
 	fmt.Fprintf(stdout, "%s has private keys: remove this host's copy of it\n", p.dir)
