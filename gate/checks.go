@@ -178,7 +178,7 @@ func (c *checker) checkAddress() *protocol.Failure {
 // crashed servers.
 func (c *checker) checkCrashes() *protocol.Failure {
 	call := c.call
-	usesModel := call.Info.RunsModel || call.Info.ModelSpecific
+	usesModel := call.Info.NeedsEngine || call.Info.ModelSpecific
 	hasWholeBody := call.Info.Kept && call.Body != nil
 	switch {
 	case call.Trusted():

@@ -154,7 +154,8 @@ func (f *fleet) handler(node string, server fleetServer) http.HandlerFunc {
 		switch {
 		case r.URL.Path == "/v1/models" && group != "":
 			fmt.Fprintf(w, `{"data":[{"id":%q}]}`, group)
-		case r.URL.Path == "/v1/models" || r.URL.Path == "/health" || r.URL.Path == "/metrics" || group == "":
+		case group == "", r.URL.Path == "/v1/models", r.URL.Path == "/metrics":
+		case strings.HasPrefix(r.URL.Path, "/health"):
 		default:
 			f.mu.Lock()
 			f.seen = append(f.seen, node+" "+group)

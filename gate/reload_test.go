@@ -54,7 +54,7 @@ func TestQuiesce_SparesWhatCannotBeSentAgain(t *testing.T) {
 		"larger than kept_bytes":  {path: gatetest.ChatPath, body: large, limits: gate.Limits{KeptBytes: 64 << 10}},
 		"bound to its server":     {path: "/v1/responses", body: `{"previous_response_id":"r"}`},
 		"not inference":           {path: "/job", body: "{}"},
-		"its retry has been used": {path: gatetest.ChatPath, body: "{}", lost: 1},
+		"its retries are used up": {path: gatetest.ChatPath, body: "{}", lost: 2},
 	} {
 		for _, entry := range []string{"n1", "n2"} {
 			t.Run(name+" through "+entry, func(t *testing.T) {

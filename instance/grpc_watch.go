@@ -39,7 +39,7 @@ var errNoStatus = errors.New("no status")
 
 func (g *grpcInstance) Watch(ctx context.Context, report func(Status)) error {
 	v := &view{interval: g.cfg.Interval, failAfter: g.cfg.FailAfter, bySilence: true}
-	return watch(ctx, v, report, g.feed)
+	return watch(ctx, g.cfg, v, report, g.feed)
 }
 
 // feed looks at the port first and then holds a stream, over and over: when the

@@ -106,7 +106,7 @@ type Status struct {
 	// it is gone. With State FAILED it is for how long nothing has shown that an engine without
 	// requests works.
 	Silent time.Duration
-	// Suspicion is why the node's gate should avoid a server that is READY. Only presets have it.
+	// Suspicion is why a server that is READY is ejected.
 	Suspicion evidence.Suspicion
 	// Disconnects counts the connections to a server of KindGRPC that have ended. When it changes,
 	// a new process may be answering, even if the port never closed.

@@ -174,16 +174,16 @@ func TestPlain_BlockedWhileItComputes(t *testing.T) {
 func TestPlain_HangsWithARequest(t *testing.T) {
 	for _, cfg := range []instance.Config{
 		plainHTTP(instance.Canary{Blind: true}),
-		{Kind: instance.KindTCP, Target: "ADDRESS", Stall: instance.Stall{Prefill: 2 * time.Minute}},
+		{Kind: instance.KindTCP, Target: "ADDRESS", Stall: instance.Stall{Prefill: 5 * time.Minute}},
 	} {
 		t.Run(cfg.Kind, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p, w := watchProgram(t, cfg)
 				p.beginRequest(evidence.CPUIdle)
-				wait.Elapse(115 * time.Second)
+				wait.Elapse(295 * time.Second)
 				w.wantNeverLost(t)
 				wait.Elapse(10 * time.Second)
-				w.want(t, pb.InstanceState_INSTANCE_STATE_FAILED, "requests got no output for 2m0s")
+				w.want(t, pb.InstanceState_INSTANCE_STATE_FAILED, "no progress for 5m0s")
 			})
 		})
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/instance/verdict"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/health/tracker"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -45,9 +46,12 @@ type attached struct {
 	// probing counts the canaries in flight, other than those of Watch.
 	probing atomic.Int32
 	// activity is what Watch last saw of the work for clients.
-	activity atomic.Pointer[verdict.Activity]
-	// lastAnswers is what the last Watch knew about the server's answers when it ended, or nil.
-	lastAnswers atomic.Pointer[answers]
+	activity atomic.Pointer[tracker.Activity]
+	// lastMemory is what the last Watch knew when it ended, or nil.
+	lastMemory atomic.Pointer[memory]
+	// baselinePath and setup are the arguments of KeepBaseline, or zero.
+	baselinePath string
+	setup        func() string
 	// checks is read-locked by the health checks and canaries of Watch, and locked by transition.
 	checks sync.RWMutex
 	// slept is set from a Suspend until Watch has judged a health check that came after it.
@@ -258,7 +262,7 @@ func (a *attached) Probe(ctx context.Context) error {
 
 // Canary implements Instance.
 func (a *attached) Canary(ctx context.Context) error {
-	if a.canariesOff() || a.preparedAt.Load() != nil && a.prepared(a.look(ctx).State) {
+	if a.needsNoCanary() || a.preparedAt.Load() != nil && a.prepared(a.look(ctx).State) {
 		return nil
 	}
 	call, cancel := context.WithTimeout(ctx, a.limits.Idle)
@@ -282,6 +286,10 @@ func (a *attached) Canary(ctx context.Context) error {
 // proof is the error of a canary if it proves that the server cannot serve: one without canaries,
 // or with too much to do for one, has no better word to give than that it is READY.
 func (a *attached) proof(err error) error {
+	if a.mayNotFit(err) {
+		a.unsupported.Store(new(tracker.NeverPassed(err)))
+		return nil
+	}
 	if errors.Is(err, preset.ErrUnsupported) && a.hasCanary() {
 		a.unsupported.Store(&err)
 	}

@@ -14,12 +14,24 @@ import (
 
 	"github.com/hastate/hastate/instance/evidence"
 	"github.com/hastate/hastate/instance/preset"
-	"github.com/hastate/hastate/instance/verdict"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/health/tracker"
 )
 
 // canariesOff reports whether the operator has turned canaries off.
 func (a *attached) canariesOff() bool { return a.limits.CanaryEvery < 0 }
+
+// needsNoCanary reports whether canaries are off, or a client's success stands in for one.
+func (a *attached) needsNoCanary() bool {
+	now := a.activity.Load()
+	return a.canariesOff() || (now != nil && now.JustServed)
+}
+
+// mayNotFit reports whether a canary's error may only mean that the model does not understand it.
+func (a *attached) mayNotFit(err error) bool {
+	now := a.activity.Load()
+	return now != nil && !now.CanaryCounts && tracker.IsErrorResponse(err)
+}
 
 // validateOwnCanary checks Canary.Path and Canary.Body.
 func (c Config) validateOwnCanary() error {
@@ -122,7 +134,7 @@ func (a *attached) unlessBusy(ctx context.Context, needSteps bool, canary func(c
 func (a *attached) awaitBusy(ctx context.Context, needSteps bool) bool {
 	end, _ := ctx.Deadline() // every canary has one
 	half := time.Now().Add(time.Until(end) / 2)
-	var last *verdict.Activity
+	var last *tracker.Activity
 	for retry.Sleep(ctx, a.cfg.Interval) == nil {
 		now := a.activity.Load()
 		busy := now != nil && last != nil && now.Busy

@@ -55,11 +55,7 @@ func TestPreset_EveryRequestFails(t *testing.T) {
 	} {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
-			e := fakeengine.New(fakeengine.Config{
-				Dialect: kind,
-				Options: options,
-				Fault:   fakeengine.Fault{Broken: "*"},
-			})
+			e := fakeengine.New(fakeengine.Config{Dialect: kind, Options: options})
 			if err := e.Start(); err != nil {
 				t.Fatal(err)
 			}
@@ -70,6 +66,10 @@ func TestPreset_EveryRequestFails(t *testing.T) {
 				Stall:  instance.Stall{Prefill: time.Hour, Idle: 200 * time.Millisecond},
 				Canary: instance.Canary{Interval: 50 * time.Millisecond},
 			}))
+			w.until(t, "a passed canary", func(st instance.Status) bool { return st.Suspicion.Canaries > 0 })
+			if err := e.SetFault(fakeengine.Fault{Broken: "*"}); err != nil {
+				t.Fatal(err)
+			}
 			w.until(t, "failed", isFailed("consecutive canaries failed"))
 		})
 	}

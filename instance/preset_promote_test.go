@@ -127,7 +127,7 @@ func TestPreset_PromoteBusy(t *testing.T) {
 		{name: "long prompt that blocks the counters", progress: guessed, client: true, limit: 6 * time.Second},
 		{name: "hung and idle"},
 		{name: "hung and idle, with blocked counters", progress: guessed},
-		{name: "stalled", progress: preset.Progress{Running: 4}, after: 111 * time.Second},
+		{name: "stalled", progress: preset.Progress{Running: 4}, after: 311 * time.Second},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -55,7 +55,8 @@ func (a *attached) promote(ctx context.Context, pr Promotion) (*pb.ModelRef, err
 		return servedOf(pr.Model, nil) // with nothing to load there is no canary
 	}
 	// READY is what it says itself.
-	if worked := a.worked.Swap(nil); worked == nil || time.Since(*worked) > worksOn {
+	worked := a.worked.Swap(nil)
+	if (worked == nil || time.Since(*worked) > worksOn) && !a.needsNoCanary() {
 		if err := a.verify(ctx); err != nil {
 			return nil, fmt.Errorf("%w: the model server reports READY, but a canary failed: %w",
 				hastate.ErrPrecondition, err)

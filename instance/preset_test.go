@@ -176,8 +176,7 @@ func TestPreset_Watch(t *testing.T) {
 		e.set(func(e *engine) {
 			e.progress, e.hung["canary"] = preset.Progress{Steps: 100, Completed: 1, Running: 3, Queued: 1}, true
 		})
-		w.until(t, "failed",
-			isFailed("no progress for 400ms, longer than a prompt may take, with 3 requests running and 1 queued"))
+		w.until(t, "failed", isFailed("no progress for 400ms, longer than a prompt may take"))
 		st, _ := w.last()
 		if st.Cause != "prefill" ||
 			st.Still < 400*time.Millisecond ||
@@ -193,7 +192,7 @@ func TestPreset_Watch(t *testing.T) {
 		e := newEngine()
 		e.hung["canary"], e.progress.Completed = true, 1
 		w := startWatch(t, attach(t, e, nil))
-		w.until(t, "failed", isFailed("3 consecutive canaries failed"))
+		w.until(t, "failed", isFailed("no progress"))
 		e.set(func(e *engine) { e.hung["canary"] = false })
 		w.until(t, "ready again", isState(ready))
 	})
@@ -256,7 +255,7 @@ func TestPreset_Watch(t *testing.T) {
 			e.canary = preset.ErrBusy
 		})
 		w.until(t, "ready, but avoided", func(st instance.Status) bool {
-			return st.State == ready && st.Suspicion.Wrong != "" && strings.Contains(st.Reason, "has passed none")
+			return st.State == ready && st.Suspicion.Wrong != "" && strings.Contains(st.Reason, "a canary failed")
 		})
 		e.set(func(e *engine) { e.canary = nil })
 		w.until(t, "healthy", func(st instance.Status) bool { return st.State == ready && st.Reason == "" })

@@ -7,36 +7,38 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/hastate/hastate/instance/evidence"
 	"github.com/hastate/hastate/instance/preset"
-	"github.com/hastate/hastate/instance/verdict"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/health/condition"
-	"github.com/hastate/hastate/internal/health/usable"
+	"github.com/hastate/hastate/internal/health/tracker"
+	"github.com/hastate/hastate/internal/servers/baseline"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// watching is one Watch of a server. Its loop owns the judge; looks, readings and canaries
+// watching is one Watch of a server. Its loop owns the tracker; looks, readings and canaries
 // each have a goroutine, so that one that hangs delays nothing else.
 type watching struct {
 	*attached
-	judge *verdict.Judge
+	*memory
 	// models are those of the newest look.
 	models []*pb.ModelRef
 	// learnt brings what was seen to the loop. It is never closed; both sides look at ctx.
 	learnt chan func(now time.Time)
 	// canary: one is under way.
 	canary bool
-	// work is the gate's latest report.
-	work    evidence.Work
-	answers answers
+	// sampling is set while a sample is in flight.
+	sampling bool
+	// output is the gate's latest count of output.
+	output uint64
+	// remembered is the baseline that was last put into unsaved, which only the loop sends to.
+	remembered tracker.Baseline
+	unsaved    chan baseline.Record
 	// quiet is set while nothing depends on the next probe: see isQuiet.
 	quiet atomic.Bool
 	// activeAt is when the server last had a request, or anything was wrong with it.
@@ -59,18 +61,23 @@ type engineProber interface {
 
 func (a *attached) Watch(ctx context.Context, report func(Status)) error {
 	ctx, cancel := context.WithCancel(ctx)
-	w := &watching{attached: a, judge: verdict.New(a.limits), learnt: make(chan func(time.Time))}
-	w.answers = a.newAnswers()
-	w.activeAt = time.Now()
-	if a.cfg.Work != nil {
-		w.work = a.cfg.Work()
+	w := &watching{
+		attached: a,
+		memory:   a.takeMemory(),
+		learnt:   make(chan func(time.Time)),
+		unsaved:  make(chan baseline.Record, 1),
+		activeAt: time.Now(),
 	}
-	defer func() { a.lastAnswers.Store(new(w.answers)) }()
+	defer a.lastMemory.Store(w.memory)
 	defer a.activity.Store(nil)
 	defer w.wg.Wait()
 	defer cancel()
 	w.wg.Go(func() { w.repeat(ctx, w.lookOnce) })
 	w.wg.Go(func() { w.repeat(ctx, w.readOnce) })
+	if a.baselinePath != "" {
+		w.wg.Go(func() { w.saveBaselines(ctx) })
+	}
+
 	tick := time.NewTicker(a.cfg.Interval)
 	defer tick.Stop()
 	var last Status
@@ -84,57 +91,51 @@ func (a *attached) Watch(ctx context.Context, report func(Status)) error {
 			w.served(now) // before a canary that has failed is judged
 			learn(now)
 		case <-tick.C:
-			w.judge.Pass(time.Now())
+			w.tracker.Pass(time.Now())
 			w.served(time.Now()) // probes may hang, or be far apart
 			due = true
 		}
-		probing := w.probing.Load() // first, so that a canary that is abandoned now is in one of the two counts
-		if w.answers.sampling {
-			probing++
-		}
-		w.judge.Abandoned(w.abandoned.Swap(0))
-		activity := w.judge.Activity(int(probing))
-		w.activity.Store(&activity)
-		if err := w.unsupported.Swap(nil); err != nil {
-			w.judge.CanaryUnsupported(*err)
-		}
-		if err := w.tested.Swap(nil); err != nil {
-			w.judge.Tested(*err)
-		}
-		w.trackCanaries()
+		w.shareWithPromotions()
 		w.sendCanary(ctx)
 		w.sendSample(ctx)
+		w.rememberBaseline()
 		w.quiet.Store(w.isQuiet(time.Now()))
 
-		// A gate dates a stall by the last step that it has seen, so it must see each one at once.
+		// The gate learns the server's capacity from its gauges, so it must see each new reading at once.
 		st := w.status()
 		hasNewStep := w.cfg.Work != nil && st.Steps != last.Steps
 		if due || hasNewStep || differs(st, last) {
 			last = st
 			report(st)
-			w.served(time.Now()) // the gate reads the new status when it is asked for its work
 		}
 	}
 }
 
-// served brings what a gate has seen to the judge.
+// shareWithPromotions tells the tracker about the canaries of promotions, and those what it has seen.
+func (w *watching) shareWithPromotions() {
+	probing := w.probing.Load() // first, so that a canary that is abandoned now is in one of the two counts
+	w.tracker.OtherCanaries(int(probing), int(w.abandoned.Swap(0)))
+	if err := w.tested.Swap(nil); err != nil {
+		w.tracker.Tested(*err)
+	}
+	if err := w.unsupported.Swap(nil); err != nil {
+		w.tracker.CanaryUnsupported(*err)
+	}
+	w.activity.Store(new(w.tracker.Activity()))
+}
+
+// served brings what a gate has seen to the tracker.
 func (w *watching) served(now time.Time) {
 	if w.cfg.Work != nil {
-		previous := w.work
-		w.work = w.cfg.Work()
-		w.observeAnswers(previous)
-		if w.work.Requests > 0 || w.work.Output != previous.Output {
+		work := w.cfg.Work()
+		if work.Requests > 0 || work.Output != w.output {
 			w.activeAt = now
 		}
-
-		// A canary may wait behind a sample too.
-		work := w.work
-		work.Busy = work.Busy || w.answers.sampling
-		work.MayTakeLong = work.MayTakeLong || w.answers.outlasted
-		w.judge.Work(now, work)
+		w.output = work.Output
+		w.tracker.Work(now, work)
 	} else if w.cfg.Served != nil {
 		parts, busy := w.cfg.Served()
-		w.judge.Served(now, parts, busy)
+		w.tracker.Pulse(now, parts, busy)
 	}
 }
 
@@ -144,7 +145,7 @@ func (w *watching) isQuiet(now time.Time) bool {
 	if w.cfg.Work == nil || w.cfg.Fence != FenceGate {
 		return false
 	}
-	if !w.judge.Activity(0).Quiet || w.probing.Load() > 0 {
+	if !w.tracker.Activity().Quiet || w.probing.Load() > 0 {
 		w.activeAt = now
 	}
 	return now.Sub(w.activeAt) >= quietAfter*w.cfg.Interval
@@ -160,38 +161,23 @@ func differs(a, b Status) bool {
 		!slices.EqualFunc(a.Models, b.Models, func(x, y *pb.ModelRef) bool { return proto.Equal(x, y) })
 }
 
-// codeOf returns the code of a verdict.
-func codeOf(v verdict.Verdict) condition.Code {
-	switch {
-	case v.State == pb.InstanceState_INSTANCE_STATE_LOADING && strings.Contains(v.Reason, usable.FirstRequest):
-		return condition.WarmingUp
-	case v.State != pb.InstanceState_INSTANCE_STATE_FAILED:
-		return condition.None
-	case verdict.MayBePrompt(v.Reason):
-		return condition.StalledInPrompt
-	case v.Cause == verdict.CauseDecode:
-		return condition.Stalled
-	}
-	return condition.Errors
-}
-
 // status is what to report.
 func (w *watching) status() Status {
-	v := w.judge.Verdict()
+	v := w.tracker.Decision()
 	st := Status{
 		State:     v.State,
-		Cause:     string(v.Cause),
-		Code:      codeOf(v),
+		Cause:     v.Cause,
+		Code:      v.Code,
 		Reason:    text(v.Reason),
-		InFlight:  v.Evidence.Running,
-		Queued:    v.Evidence.Queued,
-		Steps:     v.Evidence.Steps,
-		Still:     v.Evidence.Still,
-		Silent:    v.Evidence.Silent,
-		Coarse:    v.Evidence.Hidden,
+		InFlight:  v.Numbers.Running,
+		Queued:    v.Numbers.Queued,
+		Steps:     v.Numbers.Steps,
+		Still:     v.Numbers.Still,
+		Silent:    v.Numbers.Silent,
+		Coarse:    v.Numbers.Hidden,
 		Suspicion: v.Suspicion,
 	}
-	st = w.addSuspicion(st)
+	st.Suspicion.Wrong = text(st.Suspicion.Wrong)
 	if w.prepared(v.State) {
 		st.State = pb.InstanceState_INSTANCE_STATE_READY
 		st.Code = condition.OnDemand
@@ -237,7 +223,7 @@ func (w *watching) learn(ctx context.Context, fn func(now time.Time)) {
 func (w *watching) lookOnce(ctx context.Context) {
 	if !w.checks.TryRLock() { // the server is falling asleep or waking
 		w.learn(ctx, func(now time.Time) {
-			w.judge.Look(now, preset.Look{Reach: preset.Answered, State: pb.InstanceState_INSTANCE_STATE_WARM})
+			w.tracker.Probe(now, preset.Look{Reach: preset.Answered, State: pb.InstanceState_INSTANCE_STATE_WARM})
 		})
 		return
 	}
@@ -245,15 +231,15 @@ func (w *watching) lookOnce(ctx context.Context) {
 	slept := w.slept.Load()
 	l := w.look(ctx)
 	w.learn(ctx, func(now time.Time) {
-		w.judge.Look(now, l)
-		if l.Reach == preset.Refused {
-			w.answers.processExited()
-		}
+		w.tracker.Probe(now, l)
 		if l.Reach != preset.Silent {
 			w.slept.CompareAndSwap(slept, false)
 		}
 		if l.Reach == preset.Answered && l.State != pb.InstanceState_INSTANCE_STATE_DRAINING { // which keeps its models
 			w.models = modelsOf(l.Models)
+		}
+		if l.State == pb.InstanceState_INSTANCE_STATE_READY {
+			w.followModel()
 		}
 	})
 }
@@ -268,14 +254,13 @@ func modelsOf(models []*pb.ModelRef) []*pb.ModelRef {
 }
 
 func (w *watching) readOnce(ctx context.Context) {
-	asked := time.Now()
 	call, cancel := context.WithTimeout(ctx, w.cfg.Timeout)
 	defer cancel()
 	p, err := w.server.Progress(call)
 	if w.cfg.isPlain() {
 		err = preset.ErrUnsupported // without advice, because no setting would give it counters
 	}
-	w.learn(ctx, func(now time.Time) { w.judge.Progress(asked, now, p, err) })
+	w.learn(ctx, func(now time.Time) { w.tracker.Counters(now, p, err) })
 }
 
 // lockForCanary read-locks checks, unless the server is asleep or on its way there.
@@ -283,7 +268,7 @@ func (w *watching) lockForCanary() bool {
 	if !w.checks.TryRLock() {
 		return false
 	}
-	if w.slept.Load() { // the judge may not have seen that yet
+	if w.slept.Load() { // the tracker may not have seen that yet
 		w.checks.RUnlock()
 		return false
 	}
@@ -298,14 +283,13 @@ func (w *watching) runCanary(ctx context.Context, engine string) error {
 	return preset.Nudge(ctx, w.canarySender())
 }
 
-// sendCanary sends one if the judge wants it and none is running.
+// sendCanary sends one if the tracker wants it and none is running.
 func (w *watching) sendCanary(ctx context.Context) {
-	if w.canary || !w.judge.WantsCanary() || !w.lockForCanary() {
+	if w.canary || !w.tracker.WantsCanary() || !w.lockForCanary() {
 		return
 	}
 	w.canary = true
-	stuckEngine := w.judge.Verdict().Suspicion.Engine
-	w.judge.CanarySent(time.Now())
+	stuckEngine := w.tracker.CanarySent(time.Now())
 	w.wg.Go(func() {
 		call, cancel := context.WithTimeout(ctx, w.limits.Idle)
 		defer cancel()
@@ -322,7 +306,7 @@ func (w *watching) sendCanary(ctx context.Context) {
 		}
 		w.learn(ctx, func(now time.Time) {
 			w.canary = false
-			w.judge.CanaryEnded(now, err)
+			w.tracker.CanaryEnded(now, err)
 		})
 	})
 }

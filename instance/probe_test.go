@@ -136,5 +136,5 @@ func TestCanary_GivenUp(t *testing.T) {
 	if in.Canary(t.Context()) == nil {
 		t.Fatal("it passes")
 	}
-	w.until(t, "failed", isFailed("3 consecutive canaries failed"))
+	w.until(t, "ejected", func(st instance.Status) bool { return st.Code.Ejects() })
 }

@@ -61,7 +61,7 @@ func (p *probed) Close() error {
 
 func (p *probed) Watch(ctx context.Context, report func(Status)) error {
 	v := &view{interval: p.cfg.Interval, failAfter: p.cfg.FailAfter}
-	return watch(ctx, v, func(st Status) {
+	return watch(ctx, p.cfg, v, func(st Status) {
 		// A server that shuts down in good order refuses connections and works on: that
 		// its port is closed is not the end of its process, and nothing else is seen of it.
 		st.Gone = false

@@ -5,6 +5,12 @@ package instance
 import (
 	"context"
 	"time"
+
+	"github.com/hastate/hastate/instance/evidence"
+	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/internal/health/condition"
+	"github.com/hastate/hastate/internal/health/tracker"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // watch runs feed, which emits events until ctx ends, and reports what the view
@@ -12,6 +18,7 @@ import (
 // false when feed has to stop.
 func watch(
 	ctx context.Context,
+	cfg Config,
 	v *view,
 	report func(Status),
 	feed func(ctx context.Context, emit func(event) bool),
@@ -34,6 +41,7 @@ func watch(
 			}
 		})
 	}()
+	stalls := tracker.New(cfg.trackerConfig())
 	tick := time.NewTicker(v.interval)
 	defer tick.Stop()
 	for {
@@ -45,6 +53,30 @@ func watch(
 			tick.Reset(v.interval)
 		case <-tick.C:
 		}
-		report(v.status(time.Now()))
+		status := v.status(time.Now())
+		if cfg.Work != nil {
+			status = ejectIfStalled(stalls, status, cfg.Work())
+		}
+		report(status)
 	}
+}
+
+// ejectIfStalled marks a server whose requests get no output. Only its probes or its own reports can
+// lead to a restart.
+func ejectIfStalled(stalls *tracker.Tracker, status Status, work evidence.Work) Status {
+	now := time.Now()
+	look := preset.Look{Reach: preset.Answered, State: status.State}
+	if status.State != pb.InstanceState_INSTANCE_STATE_READY {
+		look = preset.Look{Reach: preset.Refused} // this ends a stall
+	}
+	stalls.Probe(now, look)
+	stalls.Counters(now, preset.Progress{Steps: status.Steps, Hidden: true}, nil)
+	stalls.Work(now, work)
+
+	if suspicion := stalls.Decision().Suspicion; suspicion.Stuck > 0 {
+		status.Suspicion = suspicion
+		status.Code = condition.Stalled
+		status.Reason = tracker.ReasonStalled
+	}
+	return status
 }

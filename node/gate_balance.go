@@ -75,7 +75,7 @@ func (n *Node) instanceStatus(group string) gate.InstanceStatus {
 	return gate.InstanceStatus{
 		Incoming: incoming, Reverting: !incoming && r.GetPhase() == pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK,
 		Model: modelID(s.Model), Running: int(s.InFlight), Queued: int(s.Queued), Isolated: n.drills.isolation.Active(),
-		Steps: s.Steps, Still: s.Still, Coarse: s.Coarse, Suspicion: s.Suspicion,
+		Steps: s.Steps, Coarse: s.Coarse, Suspicion: s.Suspicion,
 		Failed: s.State == pb.InstanceState_INSTANCE_STATE_DOWN || s.State == pb.InstanceState_INSTANCE_STATE_FAILED,
 	}
 }

@@ -15,7 +15,6 @@ import (
 
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/internal/health/problem"
-	"github.com/hastate/hastate/internal/health/usable"
 	"github.com/hastate/hastate/internal/process/proc"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -122,13 +121,15 @@ func TestGate_WaitsForASlowFirstRequestOrARestart(t *testing.T) {
 	n := opens(t, single(t.TempDir()))
 	defer runs(t, n)()
 
+	// These are the texts of release 0.6.0, which has no codes.
+	const warmsUp = "its first request has not finished"
 	for group, c := range map[string]struct {
 		node, reason string
 		want         bool
 	}{
-		"warms-up":        {"n1", usable.FirstRequest, true},
+		"warms-up":        {"n1", warmsUp, true},
 		"loads":           {"n1", "status 503", false},
-		"lost-host":       {"n2", usable.FirstRequest, false},
+		"lost-host":       {"n2", warmsUp, false},
 		"restarts":        {"n1", "restarting: status 503", true},
 		"lost-in-restart": {"n2", "restarting: status 503", false},
 	} {

@@ -362,6 +362,7 @@ func (n *Node) openHolders() (err error) {
 		if err != nil {
 			return fmt.Errorf("attach the instance of group %s: %w", in.Group, err)
 		}
+		n.keepBaseline(in, attached)
 		n.drills.addInstance(in.Group, attached)
 		n.openServerLog(in.Group, attached)
 		suspender, _ := attached.(instance.Suspender)

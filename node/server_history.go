@@ -58,8 +58,6 @@ func (n *Node) watchService(ctx context.Context, group string, history *serverlo
 func (n *Node) whyNotInPool(group string) string {
 	current, _ := n.machine.Rollout(group)
 	switch {
-	case n.gate.Work(group).Stalled:
-		return usable.StalledPrefix + "its requests get no output"
 	case rollout.Active(current):
 		return "drained for a rollout"
 	case n.drills.isolation.Active():

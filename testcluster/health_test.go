@@ -147,21 +147,15 @@ func TestHealth_StalledPrimaryYieldsItsRole(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		// The first request at a hung server may be the cause.
 		const request = `{"prompt":"hello","stream":true,"max_tokens":5}`
 		began := time.Now()
-		done := make(chan struct{})
-		go func() {
-			defer close(done)
-			if status, text := p.post(t, "/leased/v1/completions", request); !strings.Contains(text, "[DONE]") {
-				t.Errorf("status %d: %s", status, text)
-			}
-		}()
-
-		wait.Elapse(15 * time.Second)
-		if p.primary(t) != primary {
-			t.Error("the request that may be the cause was passed on at once")
+		if status, text := p.post(t, "/leased/v1/completions", request); !strings.Contains(text, "[DONE]") {
+			t.Errorf("status %d: %s", status, text)
 		}
+		if took := time.Since(began); took > 15*time.Second || p.primary(t) == primary {
+			t.Errorf("the request took %v, and %s is the primary", took, p.primary(t).ID)
+		}
+
 		cluster := pb.NewClusterServiceClient(dial(t, primary))
 		status, err := cluster.Status(within(t), &pb.StatusRequest{AskOthers: true})
 		if err != nil {
@@ -173,11 +167,6 @@ func TestHealth_StalledPrimaryYieldsItsRole(t *testing.T) {
 			if stalled != (server.GetNodeId() == primary.ID) || pool.Serving != 2 {
 				t.Errorf("%s is %s, and %d serve", server.GetNodeId(), server.Status, pool.Serving)
 			}
-		}
-
-		<-done
-		if took := time.Since(began); took > 45*time.Second {
-			t.Errorf("the request took %v", took)
 		}
 	})
 }

@@ -112,7 +112,7 @@ func TestFailover_CanariesWait(t *testing.T) {
 		if err := e.SetFault(fake.Fault{Hang: fake.HangEngine}); err != nil {
 			t.Fatal(err)
 		}
-		if next, reason := moved(); next == first || !strings.Contains(reason, "consecutive canaries failed") {
+		if next, reason := moved(); next == first || !strings.Contains(reason, "made no progress") {
 			t.Errorf("%s serves: %s", next.ID, reason)
 		}
 	})

@@ -112,32 +112,6 @@ func hangs(
 	return first, second, next, time.Since(begin)
 }
 
-// A client repeats the prompt that its primary was ended over: the next one, which stands still
-// over it as well, must not be ended, too, until the group is calm or an operator says so.
-func TestFailover_NotOneAfterTheOther(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		c, engines := withEngines(t, 100*time.Millisecond, instance.Stall{Prefill: time.Second})
-		first, second, next, _ := hangs(t, c, engines, "no progress for 1s")
-		engines[second.ID].set(true)
-		wantReason(t, second, second, "may be processing the prompt that stalled the previous primary")
-		stays(t, c, second, next)
-		engines[first.ID].set(false)
-		acknowledge(t, second)
-		third, _ := c.WaitPrimary(next)
-		if tr := replaced(t, third, next); third == second || !strings.Contains(tr.GetReason(), "no progress for 1s") {
-			t.Errorf("%s serves: %v", third.ID, tr)
-		}
-	})
-}
-
-func acknowledge(t *testing.T, at *Member) {
-	t.Helper()
-	if _, err := pb.NewGroupServiceClient(dial(t, at)).Resume(within(t), &pb.ResumeRequest{}); err != nil {
-		t.Fatal(err)
-	}
-}
-
 // An engine that hangs while its server answers every look is found out and replaced within the
 // stall time and a second; before, a full queue that moves was no reason for anything.
 func TestFailover_EngineHangs(t *testing.T) {

@@ -3,9 +3,9 @@
 // Package evidence has the facts about a model server that its gate, its health checks and its
 // parent process share. It decides nothing.
 //
-// [Work] goes from the gate to the health checks, and [Suspicion] comes back. A suspicion makes
-// gates avoid a server, which is cheap and is undone at once. Only the state FAILED or a long
-// silence leads to a restart.
+// [Work] goes from the gate to the health checks, and [Suspicion] comes back. A suspicion ejects a
+// server, which is cheap and is undone at once. Only the state FAILED or a long silence leads to a
+// restart.
 //
 // This package is a supported API: a preset.Server reports its [Engines], and a program with a
 // proxy of its own reports its [Work] in instance.Config.
@@ -23,14 +23,26 @@ type Work struct {
 	Requests int
 	// Busy is set while one of them, or a request that warms the cache, needs the model.
 	Busy bool
-	// Waiting counts those that need the model, and wait for its next output.
+	// Waiting counts those that need the model, and wait for its next output. An open stream of
+	// anything but tokens does not count, because it may be quiet for any time.
 	Waiting int
 	// LongestWait is the longest of their waits.
 	LongestWait time.Duration
-	// Old counts those of them that the server has had for 5 s, so that even gauges that lag must
+	// OtherWait is LongestWait without the oldest request whose response is not streamed, on which
+	// the server may be working.
+	OtherWait time.Duration
+	// WaitsForText is set if that request is for generated text, which needs the CPU all the time.
+	WaitsForText bool
+	// StreamPause is the longest wait of a stream that has had tokens, and has no tools, whose calls a
+	// server may hold back.
+	StreamPause time.Duration
+	// Jobs grows with each successful response on a path that is not known as inference. The server
+	// may go on working for such a request.
+	Jobs uint64
+	// Old counts the waiting requests that the server has had for 5 s, so that even gauges that lag must
 	// show them.
 	Old int
-	// Pooled is set if one of them is balanced, so that the server holds up no other request.
+	// Pooled is set if one of them is balanced. The health checks do not read it.
 	Pooled bool
 
 	// Unanswered is the age of the oldest request that has had no output, or 0. The server may be
@@ -38,14 +50,14 @@ type Work struct {
 	Unanswered time.Duration
 	// Movable is Unanswered for the requests that the next primary would take over.
 	Movable time.Duration
-	// MayTakeLong is set if a waiting request has outlasted another server, and so may just be long.
+	// MayTakeLong is never set by a gate, and the health checks do not read it.
 	MayTakeLong bool
-	// Avoided is set while the gate keeps requests from the server, because it produces nothing.
+	// Avoided is set while the server is ejected for a stall. The health checks do not read it.
 	Avoided bool
-	// Stalled is set if that is more than a request which takes longer than earlier ones.
+	// Stalled is the same as Avoided.
 	Stalled bool
-	// ShouldYield is set if that also holds up requests under its lease, and another primary could
-	// take over all of them.
+	// ShouldYield is set if requests wait under the server's lease, and another primary could take
+	// over without harm to them or to the server.
 	ShouldYield bool
 
 	// BadAnswers counts the server's latest answers that were all empty, one repeated token, or a
@@ -57,8 +69,7 @@ type Work struct {
 	GoodAnswers uint64
 	// TokenTime is the time per token of its latest answers, or 0.
 	TokenTime time.Duration
-	// Abandoned grows with each generation that is not streamed, and whose client leaves after a
-	// long wait. TokenTime cannot include those.
+	// Abandoned is never set by a gate, and the health checks do not read it.
 	Abandoned uint64
 
 	// CPU says whether the server's processes compute.
@@ -97,9 +108,11 @@ const (
 // Suspicion is what the health checks hold against a server that is still READY, and what limits
 // their view of it.
 type Suspicion struct {
-	// Stuck is how long some of its requests have got nothing, although its counters may move: one
-	// of its engines stands still, or a canary has failed. It is 0 if nothing is stuck.
+	// Stuck is how long the server, or one of its engines, has made no progress. It is 0 unless the
+	// server is ejected for that.
 	Stuck time.Duration
+	// MayBeWorking is set if that may only be a long request or a job.
+	MayBeWorking bool
 	// Engine names the engine that stands still, or is empty.
 	Engine string
 	// PartlyIdle is set if one of its engines has no requests while another has a queue. That
@@ -112,13 +125,13 @@ type Suspicion struct {
 	HasCanary bool
 	// Canaries counts those that have passed.
 	Canaries uint64
-	// Slowed is set while its answers take many times as long per token as its fastest canary.
+	// Slowed is set if Wrong is only about its speed.
 	Slowed bool
-	// TokenTime is the time per token of a canary that was that slow beside other requests, or 0.
+	// TokenTime is never set by the health checks, and a gate does not read it.
 	TokenTime time.Duration
-	// ShouldYield is Work.ShouldYield.
+	// ShouldYield is set if the server is Stuck, and should give up the role of primary.
 	ShouldYield bool
-	// Wrong says what a canary has found wrong with its answers, or is empty.
+	// Wrong says what is wrong with its answers. It is empty unless the server is ejected for that.
 	Wrong string
 }
 

@@ -56,9 +56,7 @@ func (c *client) sample(ctx context.Context, requests ...sampleRequest) (quality
 			continue
 		}
 		if response != nil && response.status == http.StatusInternalServerError {
-			bad = quality.Sample{Failed: true}
-			result = nil
-			continue
+			return quality.Sample{Failed: true}, nil // an image model would make an image of the next request
 		}
 		if err != nil {
 			return quality.Sample{}, err

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/health/tracker"
 )
 
 // Limits are the thresholds at which a server counts as DOWN or FAILED.
@@ -32,28 +33,21 @@ type Limits struct {
 	// canary. A negative value turns canaries off.
 	CanaryEvery time.Duration
 	// Blind sends canaries even to a server that does not show its work (its Progress is
-	// preset.ErrUnsupported). They may wait behind other requests, so Idle must be longer than any
-	// request. If a gate sees the responses (Judge.Served), Prefill must instead be longer than any
-	// request waits for the first part of its response.
+	// preset.ErrUnsupported). They may wait behind requests that no gate sees.
 	Blind bool
 }
 
-// Defaults are for zero fields of Limits. An idle engine gets 30 s for one token, as a busy one
-// does for a step: no step that reads a part of a prompt takes that long. The canaries cost the
-// engine one token every 10 s.
+// Defaults are for zero fields of Limits, except that Decode follows Prefill. The canaries cost an
+// idle engine one token every 10 s.
 var Defaults = Limits{
 	Interval:    500 * time.Millisecond,
 	Looks:       3,
-	Decode:      30 * time.Second,
-	Prefill:     120 * time.Second,
+	Decode:      tracker.WorkTime,
+	Prefill:     tracker.WorkTime,
 	Idle:        10 * time.Second,
 	Canaries:    3,
 	CanaryEvery: 10 * time.Second,
 }
-
-// warmUpTimeout is how long a process that has never completed a request may go without progress,
-// because its first request may compile kernels. vLLM and SGLang allow a step as long.
-const warmUpTimeout = 300 * time.Second
 
 // BlindIdle is the default of Idle if Blind is set.
 const BlindIdle = 30 * time.Second
@@ -79,7 +73,7 @@ func (l Limits) WithDefaults() Limits {
 	l.Interval = cmp.Or(l.Interval, Defaults.Interval)
 	l.Looks = cmp.Or(l.Looks, Defaults.Looks)
 	l.Prefill = cmp.Or(l.Prefill, Defaults.Prefill)
-	l.Decode = cmp.Or(l.Decode, min(Defaults.Decode, l.Prefill))
+	l.Decode = cmp.Or(l.Decode, l.Prefill)
 	l.Idle = cmp.Or(l.Idle, Defaults.Idle)
 	l.Canaries = cmp.Or(l.Canaries, Defaults.Canaries)
 	l.CanaryEvery = cmp.Or(l.CanaryEvery, Defaults.CanaryEvery)

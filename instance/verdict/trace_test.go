@@ -139,8 +139,9 @@ func (e engine) answer() preset.Look {
 // player shows a trace to a judge.
 type player struct {
 	*Judge
-	steps float64
-	read  uint64
+	limits Limits
+	steps  float64
+	read   uint64
 	// flow counts the parts of answers.
 	flow uint64
 	// sent is when the canary under way was; zero: there is none.
@@ -217,11 +218,11 @@ func TestJudge_Traces(t *testing.T) {
 
 func play(t *testing.T, trace []engine) {
 	t.Helper()
-	limits := Limits{Blind: trace[0].blind}.WithDefaults()
+	limits := Limits{Decode: 30 * time.Second, Prefill: 2 * time.Minute, Blind: trace[0].blind}.WithDefaults()
 	if err := limits.Validate(); err != nil {
 		t.Fatal(err)
 	}
-	p := &player{Judge: New(limits)}
+	p := &player{Judge: New(limits), limits: limits}
 	start := time.Unix(1000, 0)
 	var want engine
 	wantSince := time.Duration(0)

@@ -214,8 +214,8 @@ func notReady(in *pb.Instance, r *pb.Rollout) problem.Problem {
 	return p.Fix("check its model server and node")
 }
 
-// unreportedEjections names the ejected servers that are not among the known problems. A server's
-// gate usually reports it, but not on an unbalanced route, or if its node was not asked.
+// unreportedEjections names the ejected servers that are not among the known problems. The gate
+// of an older release reports its own.
 func unreportedEjections(instances []*pb.Instance, known []problem.Problem) (out []problem.Problem) {
 	for _, in := range instances {
 		code := condition.Of(in)

@@ -43,6 +43,9 @@ type Kind struct {
 	// UsageOnRequest is set if its chat and completion streams count tokens only with
 	// stream_options.include_usage.
 	UsageOnRequest bool
+	// PagedCache is set if its prompt cache evicts single blocks. In any other, a small request may
+	// take the place of a whole conversation.
+	PagedCache bool
 	// HidesSleep is set if the server does not report that it is asleep.
 	HidesSleep bool
 
@@ -133,6 +136,7 @@ const (
 var table = []Kind{
 	{
 		Name:           "vllm",
+		PagedCache:     true,
 		OpenAI:         true,
 		UsageOnRequest: true,
 		Owners:         []string{"vllm", "vllm-frontend-rs"},
@@ -155,6 +159,7 @@ var table = []Kind{
 	},
 	{
 		Name:           "sglang",
+		PagedCache:     true,
 		OpenAI:         true,
 		UsageOnRequest: true,
 		Owners:         []string{"sglang"},
@@ -185,6 +190,7 @@ var table = []Kind{
 	},
 	{
 		Name:           "tgi",
+		PagedCache:     true,
 		OpenAI:         true,
 		UsageOnRequest: true,
 		Capacity:       Capacity{Paths: []string{"/info"}, Read: field("max_concurrent_requests")},

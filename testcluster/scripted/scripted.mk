@@ -4,7 +4,6 @@
 SCRIPTED := testcluster/scripted
 .PHONY: test-vllm test-sglang test-applications test-weights test-weights-sample lint-scripted
 test-vllm test-sglang test-applications: export PATH := $(TOOLS)/nodejs/bin:$(PATH)
-test-vllm test-sglang test-applications: export GOFLAGS += -tags=heldstreams
 
 # The tests build these programs in a network namespace, where no module can be downloaded.
 ISOLATED_TEST = go list -deps ./cmd/... ./examples/fakeengine >/dev/null && \

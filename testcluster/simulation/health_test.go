@@ -11,8 +11,8 @@ import (
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/instance/evidence"
+	"github.com/hastate/hastate/internal/health/tracker"
 	"github.com/hastate/hastate/internal/health/usable"
-	"github.com/hastate/hastate/internal/health/watchdog"
 	"github.com/hastate/hastate/internal/process/child"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -40,7 +40,7 @@ func (n *node) superviseServer() {
 	n.tasks.Go(func() { n.followRole(server) })
 
 	for n.ctx.Err() == nil {
-		n.watchProcess(server, watchdog.New(cfg))
+		n.watchProcess(server, tracker.NewWatchdog(cfg.Stall.Prefill))
 		n.publish(instance.Status{
 			State:  pb.InstanceState_INSTANCE_STATE_DOWN,
 			Gone:   true,
@@ -52,7 +52,7 @@ func (n *node) superviseServer() {
 }
 
 // watchProcess returns when the server's current process has exited, or the run ends.
-func (n *node) watchProcess(server instance.Instance, dog watchdog.Watchdog) {
+func (n *node) watchProcess(server instance.Instance, dog tracker.Watchdog) {
 	exited := n.engines[n.server].process()
 	ctx, cancel := context.WithCancel(n.ctx)
 	var watching sync.WaitGroup
@@ -75,17 +75,20 @@ func (n *node) watchProcess(server instance.Instance, dog watchdog.Watchdog) {
 }
 
 // handleStatus does what the holder and the server's parent process do with a status.
-func (n *node) handleStatus(status instance.Status, dog *watchdog.Watchdog) {
+func (n *node) handleStatus(status instance.Status, dog *tracker.Watchdog) {
 	epoch, isPrimary := n.lease()
 	if !isPrimary {
 		status.Role = pb.Role_ROLE_STANDBY // also for a process that no promotion has reached
 	}
 	n.publish(status)
 
-	why := dog.Check(time.Now(), status, false)
+	watched := tracker.Status{
+		State: status.State, Role: status.Role, Cause: status.Cause, Reason: status.Reason, Silent: status.Silent,
+	}
+	why := dog.Check(time.Now(), watched, false)
 	if isPrimary && failed(status) {
 		n.endLease(epoch)
-		if watchdog.KillsPrimary(status) {
+		if tracker.KillsPrimary(status.State, status.Cause) {
 			why = "the primary has failed: " + status.Reason
 		}
 	}
@@ -142,6 +145,7 @@ func (n *node) publish(status instance.Status) {
 	n.model = model
 	if reachesCluster {
 		n.record = &pb.Instance{Group: group, NodeId: n.name, State: status.State, Reason: status.Reason}
+		n.record.Code = status.Code.Field()
 	}
 	n.state.Unlock()
 
@@ -200,7 +204,6 @@ func (n *node) instanceStatus() gate.InstanceStatus {
 		Running:   int(status.InFlight),
 		Queued:    int(status.Queued),
 		Steps:     status.Steps,
-		Still:     status.Still,
 		Coarse:    status.Coarse,
 		Suspicion: status.Suspicion,
 	}

@@ -22,9 +22,7 @@ type Attempt[R any] struct {
 	Epoch uint64
 	// Slot is set if it counts against the server's capacity.
 	Slot bool
-	// MayTakeLong is protocol.Placement.MayTakeLong. It is set before the attempt enters a table.
-	MayTakeLong bool
-	// Yields is protocol.Placement.Yields, and is set at the same time.
+	// Yields is protocol.Placement.Yields. It is set before the attempt enters a table.
 	Yields bool
 	// Clients is protocol.Placement.Clients, likewise.
 	Clients int

@@ -50,20 +50,15 @@ type Report struct {
 	Shared  bool `json:"shared,omitempty"`
 	Mixed   bool `json:"mixed,omitempty"`
 	Stalled bool `json:"stalled,omitempty"`
-	// Unsure is set if the stall may only be a request that takes long. Release 0.5.0 sends neither
-	// this field nor the next five.
+	// Unsure is evidence.Suspicion.MayBeWorking. Only gates of release 0.6.0 read it. Release 0.5.0
+	// sends neither this field nor the next three.
 	Unsure bool `json:"unsure,omitempty"`
-	// Blocked is set if the server does not even respond to health checks. It need not be Stalled:
-	// a new server gets more time, and so does one that has recovered from a stall.
-	Blocked bool `json:"blocked,omitempty"`
-	// Causes are the requests that may have caused the stall.
+	// Causes are the requests that stay with the stalled server.
 	Causes Causes `json:"causes,omitempty"`
-	// LongPrompt is the one of them, if any, whose size alone would explain the stall.
-	LongPrompt Causes `json:"long_prompt,omitempty"`
-	// Slowed is evidence.Suspicion.Slowed.
-	Slowed bool `json:"slowed,omitempty"`
-	// Wrong is set if a canary has confirmed that the server's answers are wrong.
+	// Wrong is set if the server is ejected for its errors, its answers or its speed.
 	Wrong bool `json:"wrong,omitempty"`
+	// Slowed is set if that is only for its speed.
+	Slowed bool `json:"slowed,omitempty"`
 	// StoresNothing is set if the server is known to ignore "store" in Responses requests.
 	StoresNothing bool `json:"stores_nothing"`
 	// Incoming is set if a rollout is moving the group to this server's version.

@@ -30,9 +30,6 @@ const (
 	slowPenalty = 8
 	// failingPenalty is for a server that fails its requests.
 	failingPenalty = 32
-	// slowedPenalty is for a slow server that used to be fast. It must run idle, so that a canary
-	// can measure it.
-	slowedPenalty = 1000
 )
 
 // Pace is how well a server has done recently. Zero times are unknown.
@@ -135,25 +132,12 @@ func MarkDegraded(servers []Server) {
 		}
 		servers[i].Degraded = fmt.Sprintf("is %.0f times slower than its peers", factor)
 		servers[i].penalty = max(slowPenalty, 2*factor)
-		if s.Slowed {
-			servers[i].penalty = slowedPenalty
-		}
 	}
 }
 
 // farSlowerBy returns how many times slower a server is than its peers, or 0 if it is not far
 // slower. It goes by the most exact measure that they share.
 func farSlowerBy(servers []Server, s Server) float64 {
-	// A server that is slower than it used to be needs less evidence. Others that have slowed too
-	// do not excuse it.
-	if s.Slowed {
-		unchanged := slices.DeleteFunc(slices.Clone(servers), func(peer Server) bool { return peer.Slowed })
-		factor := slowdown(unchanged, s, minEvent, func(p Pace) time.Duration { return p.Latest })
-		if factor >= slowResponses {
-			return factor
-		}
-	}
-
 	threshold := float64(slowEvents)
 	factor := slowdown(servers, s, minEvent, func(p Pace) time.Duration { return p.Event })
 	if factor == 0 {

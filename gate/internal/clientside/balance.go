@@ -95,9 +95,6 @@ func (g *Gate) assign(call *call, node string, servers []balance.Server) target 
 	// The members of a large pool are polled rarely, so their responses must report the load.
 	state.WantsLoad = len(servers) > smallPool
 	state.Yields = call.standing.yields
-	i := indexOfNode(servers, node)
-	call.foundStalled.Store(i >= 0 && servers[i].Stalled)
-	call.foundReduced.Store(g.pools[call.Group].reduced.Load())
 
 	// The best of the other servers is the one whose cache is worth warming.
 	state.Second = ""

@@ -4,19 +4,15 @@ package clientside_test
 
 import (
 	"fmt"
-	"io"
 	"net/http"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/internal/gatetest"
 	"github.com/hastate/hastate/gate/internal/protocol"
-	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 func TestBalance_AHealthyServersErrorIsTriedOnceElsewhere(t *testing.T) {
@@ -141,89 +137,4 @@ func TestBalance_ARetryAtTheOnlyWorkingServerNeedsNoLease(t *testing.T) {
 			t.Errorf("status %d under epoch %q after %d runs: %s", res.StatusCode, epoch, runs.Load(), text)
 		}
 	})
-}
-
-func TestBalance_AStreamWithoutOutputCrashesAtMostTwoServers(t *testing.T) {
-	for name, c := range map[string]struct {
-		sendsHeaders bool
-		want         int64
-	}{
-		"no SDK would retry it":  {sendsHeaders: true, want: 2},
-		"an SDK would try again": {want: 3},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				var crashed sync.Map
-				var crashes atomic.Int64
-				server := func(id string, w http.ResponseWriter, r *http.Request) {
-					if _, down := crashed.Load(id); down {
-						panic(http.ErrAbortHandler)
-					}
-					if r.URL.Path != gatetest.TextPath {
-						return
-					}
-					if c.sendsHeaders {
-						w.Header().Set("Content-Type", "text/event-stream")
-						_ = http.NewResponseController(w).Flush()
-						wait.Elapse(time.Second)
-					}
-					crashed.Store(id, true)
-					crashes.Add(1)
-					panic(http.ErrAbortHandler)
-				}
-				nodes := gatetest.NewPool(t, gate.BalanceSpread, server)
-
-				body := gatetest.Completion(gatetest.TextPath, "")
-				_, text, _ := gatetest.TryAsk(t, nodes[0], "POST", gatetest.TextPath, body)
-				if crashes.Load() != c.want || !strings.Contains(text, `"error"`) {
-					t.Errorf("%d servers have crashed, want %d: %s", crashes.Load(), c.want, text)
-				}
-			})
-		})
-	}
-}
-
-func TestBalance_AnErrorEventIsACrashOnlyIfItsServerHasFailed(t *testing.T) {
-	const errorEvent = `data: {"error":{"message":"failed","type":"InternalServerError","code":500}}` + "\n\n"
-	for name, c := range map[string]struct {
-		health   int
-		busy     bool
-		wantRuns int64
-		wantText string
-	}{
-		"failed":          {health: http.StatusServiceUnavailable, wantRuns: 2, wantText: `"should_retry":false`},
-		"healthy":         {health: http.StatusOK, wantRuns: 3, wantText: "[DONE]"},
-		"no health route": {health: http.StatusNotFound, wantRuns: 3, wantText: "[DONE]"},
-		"too busy":        {busy: true, wantRuns: 3, wantText: "[DONE]"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				var runs atomic.Int64
-				nodes := gatetest.NewPool(t, gate.BalanceSpill, func(_ string, w http.ResponseWriter, r *http.Request) {
-					body, _ := io.ReadAll(r.Body)
-					isHealthCheck := strings.HasPrefix(r.URL.Path, "/health")
-					switch {
-					case isHealthCheck && c.busy:
-						<-r.Context().Done()
-					case isHealthCheck:
-						w.WriteHeader(c.health)
-					case strings.Contains(string(body), "question"):
-						w.Header().Set("Content-Type", "text/event-stream")
-						_ = http.NewResponseController(w).Flush()
-						if runs.Add(1) <= 2 {
-							fmt.Fprint(w, errorEvent)
-						} else {
-							fmt.Fprint(w, gatetest.LastChunks)
-						}
-					}
-				})
-
-				_, text, _ := gatetest.TryAsk(t, nodes[2], "POST", gatetest.ChatPath,
-					`{"stream":true,"messages":[{"role":"user","content":"question"}]}`)
-				if runs.Load() != c.wantRuns || !strings.Contains(text, c.wantText) {
-					t.Errorf("%d runs, want %d: %s", runs.Load(), c.wantRuns, text)
-				}
-			})
-		})
-	}
 }

@@ -6,7 +6,6 @@ import (
 	"context"
 	"net/http"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/attempts"
@@ -47,8 +46,8 @@ type call struct {
 	awaitsStartSince time.Time
 	// lastLostNode had the last lost attempt. It must pass a health check before a retry.
 	lastLostNode string
-	// heldBriefly is set once the request has waited in holdBriefly.
-	heldBriefly bool
+	// pausedAfter is after how many lost servers the request has last waited for suspectPause.
+	pausedAfter int
 
 	// target is where the latest attempt went.
 	target target
@@ -70,28 +69,12 @@ type call struct {
 	// prefetched is the response that a second attempt has for the current one, or nil.
 	prefetched *prefetched
 
-	// suspected is set while the request is not raced, because it may have stalled its server.
-	suspected atomic.Bool
-	// suspicionEnds is when that expires unless a report repeats it, in Unix nanoseconds.
-	suspicionEnds atomic.Int64
-	// wasSuspect is set once any server has named the request as a possible cause of a stall.
-	wasSuspect atomic.Bool
-	// foundStalled is set if the latest server of the pool had stalled before it got the request.
-	foundStalled atomic.Bool
-	// foundReduced is set if the pool then had fewer servers than usual.
-	foundReduced atomic.Bool
-	// awaitsProbe is set while its stream, or the second attempt of that, waits to learn what the next
-	// server can continue.
-	awaitsProbe atomic.Bool
-
 	// parent is nil unless this call belongs to a second attempt. It is then the client's call.
 	parent *call
 	// rival is the attempt that a second attempt races.
 	rival *exchange.Attempt
 	// rivalNode is the node at which rival runs.
 	rivalNode string
-	// rivalLead is how many events a second attempt must get to be as far as rival.
-	rivalLead int
 
 	// mu guards the fields below. The request's goroutine reads them without it.
 	mu sync.Mutex
@@ -105,6 +88,8 @@ type call struct {
 	second *secondAttempt
 	// nextRace is the earliest time for another second attempt.
 	nextRace time.Time
+	// escaped is set once the stream has left a server that had not begun to continue it.
+	escaped bool
 }
 
 // callOf returns the call of a request, or nil if this half does not serve it.
@@ -170,7 +155,10 @@ func (c *call) setAttempt(attempt *exchange.Attempt, dest target) {
 	c.target = dest
 	c.attemptBegan = time.Now()
 	c.failureNoted = false
-	c.lastTry = c.allowance().LastTry(c.balancing != nil)
+
+	// Outside a pool, a connection that is cut counts as a failed server.
+	allowance := c.allowance()
+	c.lastTry = allowance.LastTry() || (allowance.NeedsCrash() && !dest.balanced)
 }
 
 // commitResponse marks the request as answered by its current attempt. If an event has canceled the
@@ -228,9 +216,6 @@ func (c *call) Handle(attempt *exchange.Attempt, event exchange.Event) attempts.
 	if event.Event == attempts.LeasePaused && c.needsNoLease() {
 		state.Alternative = true // it need not wait for the lease to return
 	}
-	if event.Event == attempts.Withdrawing && c.suspected.Load() && attempt.Outputs() == 0 {
-		state.Alternative = false // its server may have recovered, and no other may get it yet
-	}
 
 	// A planned move also locks the stream, so that no output is delivered between the decision and
 	// the move.
@@ -253,10 +238,6 @@ func (c *call) Handle(attempt *exchange.Attempt, event exchange.Event) attempts.
 		// This is a second attempt, which the request can do without.
 		state.Recovery = attempts.Resend
 		state.Spare = true
-		// It may have stalled its server itself, so it leaves only if the request has nothing else.
-		if event.Event == attempts.Stalled && c.attempt.Active() {
-			state.Alternative = false
-		}
 		// It leaves a draining server as its stream would.
 		if lockedStream != nil && event.CanContinue != nil && event.CanContinue(c.Exchange, lockedStream.model) {
 			state.Recovery = attempts.Requeue

@@ -40,9 +40,14 @@ func (p *pool) reorderForRetry(servers []balance.Server, state *alternatives) {
 			failuresByHost[host]++
 		}
 	}
-	slices.SortStableFunc(servers, func(a, b balance.Server) int {
-		return failuresByHost[p.host(a.Node)] - failuresByHost[p.host(b.Node)]
-	})
+	risk := func(server balance.Server) int {
+		failures := failuresByHost[p.host(server.Node)]
+		if _, failedItself := state.failed[p.target(server.Node)]; failedItself {
+			failures++
+		}
+		return failures
+	}
+	slices.SortStableFunc(servers, func(a, b balance.Server) int { return risk(a) - risk(b) })
 
 	// After two failures, the cause may be this host's network, so the local server goes first.
 	local := p.localIndex(servers)
@@ -79,11 +84,10 @@ func (p *pool) fitting(call *call, servers []balance.Server) []balance.Server {
 		servers = p.prefer(call, servers, func(s balance.Server) bool { return !s.Lacks(model) })
 	}
 
-	// A second attempt needs another server that works. It prefers one that responds, and then another
-	// host, because the other servers of a host are likely to hang with the first.
+	// A second attempt needs another server that works. It prefers another host, because the other
+	// servers of a host are likely to hang with the first.
 	if call.rival != nil && call.rival.Active() {
 		servers = only(servers, func(s balance.Server) bool { return p.isWorking(s) && s.Node != call.rivalNode })
-		servers = p.prefer(call, servers, func(s balance.Server) bool { return !s.Blocked })
 		servers = p.prefer(call, servers, func(s balance.Server) bool {
 			return p.host(s.Node) != p.host(call.rivalNode)
 		})

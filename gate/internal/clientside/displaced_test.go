@@ -11,7 +11,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/hastate/hastate/gate/internal/attempts"
 	"github.com/hastate/hastate/gate/internal/balance"
 	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/gate/internal/exchange"
@@ -54,182 +53,10 @@ func addStream(request *call) {
 	request.stream = &resumable{gate: request.gate, call: request, request: parsed, splicer: splice.New(parsed, policy)}
 }
 
-func TestEscape_OnlyAPossibleCauseIsLimited(t *testing.T) {
-	for name, c := range map[string]struct{ foundStalled, awaitsProbe, leaves bool }{
-		"its prompt may stall the server": {},
-		"it came after the stall":         {foundStalled: true, leaves: true},
-		"its prompt is not sent yet":      {awaitsProbe: true, leaves: true},
-	} {
+func TestRace_EndsWhenTheFirstServerRecovers(t *testing.T) {
+	for _, inTrouble := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			request, p := newWaitingCall(t, nil)
-			addStream(request)
-			request.gate.assign(
-				request,
-				"n1",
-				[]balance.Server{{Node: "n1", Report: balance.Report{Stalled: c.foundStalled}}},
-			)
-			request.awaitsProbe.Store(c.awaitsProbe)
-			request.budget.SpendEscape()
-
-			terms := raceTerms{
-				mayWait:     true,
-				canContinue: p.canContinue(balance.Report{}, []balance.Server{{Node: "n2"}}),
-			}
-			if left := request.escape(request.attempt, exchange.ErrStalled, terms); left != c.leaves {
-				t.Errorf("%s: it leaves a second server: %v", name, left)
-			}
-		})
-	}
-}
-
-func TestEscape_ASecondAttemptLeavesWhileItAwaitsAProbe(t *testing.T) {
-	for _, awaitsProbe := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
-			request, p := newWaitingCall(t, nil)
-			addStream(request)
-			request.awaitsProbe.Store(awaitsProbe)
-			request.budget.SpendEscape()
-			second := &exchange.Attempt{Request: request.Copy()}
-			second.Start(t.Context(), attempts.Balanced)
-			defer second.End()
-			second.BeginWait(time.Now())
-
-			terms := raceTerms{
-				mayWait:     true,
-				canContinue: p.canContinue(balance.Report{}, []balance.Server{{Node: "n2"}}),
-			}
-			if left := request.escape(second, exchange.ErrStalled, terms); left != awaitsProbe {
-				t.Errorf("it leaves: %v, and awaits a probe: %v", left, awaitsProbe)
-			}
-		})
-	}
-}
-
-func TestSuspect_WaitsForASecondServer(t *testing.T) {
-	named := balance.Causes("").With("id")
-	for name, c := range map[string]struct {
-		report balance.Report
-		// lastReport and failure are times since the request was sent.
-		lastReport, failure time.Duration
-		waits               bool
-	}{
-		"the server fails early":        {balance.Report{}, 6 * time.Second, 20 * time.Second, true},
-		"the gate misses its clearance": {balance.Report{}, 6 * time.Second, 30 * time.Second, false},
-		"it is named until the failure": {balance.Report{}, 29 * time.Second, 30 * time.Second, true},
-		"it is a long prompt":           {balance.Report{LongPrompt: named}, 6 * time.Second, time.Minute, true},
-		"the front end is blocked":      {balance.Report{Blocked: true}, 6 * time.Second, time.Minute, true},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			request, p := newWaitingCall(t, map[string]balance.Report{"n2": {Accepting: true}})
-			c.report.Causes = named
-			others := []balance.Server{{Node: "n2"}, {Node: "n3", Report: balance.Report{Blocked: true}}}
-
-			wait.Elapse(c.lastReport)
-			request.gate.raceStalled(p, "n1", []*exchange.Attempt{request.attempt}, time.Now(), c.report, others)
-			wait.Elapse(c.failure - c.lastReport)
-			request.gate.awaitSecondServer(t.Context(), request)
-			if held := request.Result.Held; (held > 0) != c.waits {
-				t.Errorf("%s: it waited for %v", name, held)
-			}
-		})
-	}
-}
-
-func TestSuspect_StaysUntilItsNextServerCouldKnowOfABlock(t *testing.T) {
-	for name, c := range map[string]struct {
-		wasSuspect, blocked bool
-		waited              time.Duration
-		raced               bool
-	}{
-		"a health check may still time out": {wasSuspect: true, waited: 4 * time.Second},
-		"none has timed out":                {wasSuspect: true, waited: 8 * time.Second, raced: true},
-		"another request has blocked it":    {wasSuspect: true, blocked: true, waited: 4 * time.Second, raced: true},
-		"it has never been a suspect":       {waited: 4 * time.Second, raced: true},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			request, p := newWaitingCall(t, nil)
-			request.Idempotent = true
-			request.wasSuspect.Store(c.wasSuspect)
-			wait.Elapse(c.waited)
-
-			running := []*exchange.Attempt{request.attempt}
-			others := []balance.Server{{Node: "n2"}}
-			request.gate.raceStalled(p, "n1", running, time.Now(), balance.Report{Blocked: c.blocked}, others)
-			if raced := !request.nextRace.IsZero(); raced != c.raced {
-				t.Errorf("%s: it is raced: %v", name, raced)
-			}
-		})
-	}
-}
-
-func TestDrain_APossibleCauseStaysOnABlockedServer(t *testing.T) {
-	works := balance.Server{Node: "n2"}
-	blocked := balance.Server{Node: "n3", Report: balance.Report{Blocked: true}}
-	for name, c := range map[string]struct {
-		blocked bool
-		others  []balance.Server
-		leaves  bool
-	}{
-		"its server responds":     {false, []balance.Server{works}, true},
-		"one other server":        {true, []balance.Server{works}, false},
-		"only one other responds": {true, []balance.Server{works, blocked}, false},
-		"two other servers":       {true, []balance.Server{works, {Node: "n3"}}, true},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			request, p := newWaitingCall(t, nil)
-			request.resendAllowed = true
-			request.Info.Streams = true
-
-			p.leaveDraining([]*exchange.Attempt{request.attempt}, balance.Report{Blocked: c.blocked}, c.others)
-			if left := request.Cause() != nil; left != c.leaves {
-				t.Errorf("%s: it has left: %v", name, left)
-			}
-		})
-	}
-}
-
-func TestDrain_TheSuspectOfAnEarlierStallStays(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		request, p := newWaitingCall(t, nil)
-		request.resendAllowed = true
-		request.Info.Streams = true
-		running := []*exchange.Attempt{request.attempt}
-		others := []balance.Server{{Node: "n2"}}
-
-		wait.Elapse(balance.StallTime)
-		stalled := balance.Report{Causes: balance.Causes("").With(request.ID)}
-		request.gate.raceStalled(p, "n1", running, time.Now(), stalled, others)
-		endNeedlessRace(request.attempt, false) // as on a server that seems to work
-
-		p.leaveDraining(running, balance.Report{}, others)
-		if cause := request.Cause(); cause != nil {
-			t.Errorf("it has left for the last server: %v", cause)
-		}
-	})
-}
-
-func TestDrain_ALongPromptStaysOnceItMayBeRunning(t *testing.T) {
-	for waited, stays := range map[time.Duration]bool{time.Second: false, time.Minute: true} {
-		synctest.Test(t, func(t *testing.T) {
-			request, p := newWaitingCall(t, nil)
-			request.resendAllowed = true
-			request.Info.Streams = true
-			request.Length = balance.MinLongPrompt
-
-			wait.Elapse(waited)
-			p.leaveDraining([]*exchange.Attempt{request.attempt}, balance.Report{}, []balance.Server{{Node: "n2"}})
-			if cause := request.Cause(); (cause == nil) != stays {
-				t.Errorf("after %v, it is canceled by %v", waited, cause)
-			}
-		})
-	}
-}
-
-func TestRace_ALongSecondAttemptOutlastsTheStall(t *testing.T) {
-	for ran, continues := range map[time.Duration]bool{time.Second: false, 10 * time.Second: true} {
-		synctest.Test(t, func(t *testing.T) {
-			request, p := newWaitingCall(t, nil)
-			request.Info.Generates = true
 			other := request.fork("")
 			_, _ = other.beginAttempt(t.Context(), p.target("n2"), http.MethodPost)
 			request.second = &secondAttempt{
@@ -240,10 +67,10 @@ func TestRace_ALongSecondAttemptOutlastsTheStall(t *testing.T) {
 				cancel:       func() {},
 			}
 
-			wait.Elapse(ran)
-			endNeedlessRace(request.attempt, false)
-			if got := request.second != nil; got != continues {
-				t.Errorf("after %v, it continues: %v", ran, got)
+			wait.Elapse(time.Minute)
+			endNeedlessRace(request.attempt, inTrouble)
+			if continues := request.second != nil; continues != inTrouble {
+				t.Errorf("the first server is in trouble: %v, and the race continues: %v", inTrouble, continues)
 			}
 		})
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/testutil/metrictest"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 func fallBackTo(targets ...string) func(*gate.Config) {
@@ -185,11 +186,12 @@ func TestFallback_ARequestLeavesAHungStandby(t *testing.T) {
 	})
 }
 
-func TestFallback_ARequestRunsOnAtMostTwoServers(t *testing.T) {
+func TestFallback_ARequestThatCrashesServersIsRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var calls atomic.Int64
 		crash := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == gatetest.ChatPath {
+				wait.Elapse(3 * time.Second) // so that it does not just find its server dead
 				calls.Add(1)
 			}
 			panic(http.ErrAbortHandler)
@@ -201,7 +203,7 @@ func TestFallback_ARequestRunsOnAtMostTwoServers(t *testing.T) {
 		w.Serve(n1, 7)
 		w.SetStandbys("n2", "n3")
 		res, text := gatetest.Ask(t, n1, "POST", gatetest.ChatPath, "{}")
-		if res.StatusCode != http.StatusBadGateway || calls.Load() != 2 {
+		if res.StatusCode != http.StatusBadRequest || calls.Load() != 3 {
 			t.Errorf("%s after %d servers: %s", res.Status, calls.Load(), text)
 		}
 	})

@@ -7,7 +7,6 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/hastate/hastate/gate/internal/attempts"
 	"github.com/hastate/hastate/gate/internal/buffer"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/protocol"
@@ -30,7 +29,6 @@ func (g *Gate) reachServer(call *call, out *http.Request) (*http.Response, error
 	everStarted := false
 	for {
 		// Choose a target, and make an attempt if there is one.
-		g.awaitSecondServer(ctx, call)
 		dest, failure := g.nextTarget(call, out)
 		began := time.Now()
 		moved := false
@@ -51,10 +49,6 @@ func (g *Gate) reachServer(call *call, out *http.Request) (*http.Response, error
 		}
 
 		g.noteFailure(call, dest, failure.Reason, failure.Started && ctx.Err() == nil)
-		yielded := failure.Kind == protocol.KindYielded
-		if yielded {
-			call.suspected.Store(false) // that server will not return, so there is none to wait for
-		}
 
 		// An attempt that no server has started uses no retry. Its duration counts as hold time
 		// instead, or a request could alternate forever between targets that fail slowly.
@@ -68,9 +62,9 @@ func (g *Gate) reachServer(call *call, out *http.Request) (*http.Response, error
 		mayRetry := !failure.Final
 		switch {
 		case !mayRetry || !serverLost:
-		case yielded: // a spare has given up its GPUs, which is no crash
-			call.budget.Lose(attempts.Loss{})
-			mayRetry = call.allowance().MayRun(dest.balanced)
+		case failure.Kind == protocol.KindYielded: // a spare has given up its GPUs, which is no crash
+			call.budget.Lose(false)
+			mayRetry = call.allowance().MayRun()
 		default:
 			mayRetry = g.recordLoss(call, failure.Cause, noNewOutput)
 		}

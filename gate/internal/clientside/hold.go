@@ -22,9 +22,9 @@ const (
 // unread body has left, or that the loss of quorum has made a fallback target usable.
 const holdPoll = 100 * time.Millisecond
 
-// briefHold is an SDK's pause before its third try (1 s), plus the time until a health check shows a
-// restarted server (0.5 s).
-const briefHold = 1500 * time.Millisecond
+// suspectPause is how long a request waits after its second lost server. The gates learn meanwhile that
+// it is a suspect.
+const suspectPause = time.Second
 
 // heldRequest is a request that waits for a target after a failure.
 type heldRequest struct {
@@ -44,6 +44,12 @@ func (g *Gate) hold(ctx context.Context, call *call, failed target, failure *pro
 	began := time.Now()
 	g.extendHoldIfStarting(call)
 	allowance := call.allowance()
+	if allowance.NeedsCrash() && allowance.Failures > call.pausedAfter {
+		call.pausedAfter = allowance.Failures
+		if err := retry.Sleep(ctx, suspectPause); err != nil {
+			return context.Cause(ctx)
+		}
+	}
 
 	// A request that needs no lease does not wait if a pool or a fallback target can take it.
 	if call.needsNoLease() {
@@ -63,10 +69,6 @@ func (g *Gate) hold(ctx context.Context, call *call, failed target, failure *pro
 		}
 	}
 
-	if !allowance.MayWait() && !g.hasThirdServer(call) {
-		return g.holdBriefly(ctx, call, failure)
-	}
-
 	// Take one of the places for held requests.
 	if refusal := g.startHolding(call, failure); refusal != nil {
 		return refusal
@@ -83,37 +85,6 @@ func (g *Gate) hold(ctx context.Context, call *call, failed target, failure *pro
 		call.history.noteWait(time.Since(began))
 	}()
 	return g.awaitTarget(ctx, &held, holdTime-allowance.Held)
-}
-
-// holdBriefly is hold for a request that may not wait for a server to start. It waits once, for
-// briefHold: only the cooldowns may keep it from servers that work, or the first may be nearly back.
-func (g *Gate) holdBriefly(ctx context.Context, call *call, failure *protocol.Failure) error {
-	if call.balancing == nil || call.heldBriefly {
-		return call.giveUp(failure)
-	}
-	call.heldBriefly = true
-
-	// A distant gate learns of a server from a new table, and then from a poll.
-	roundTrip := g.gates.RoundTrip(call.target.name(g.cfg.Node), call.Group)
-	began := time.Now()
-	found := retry.PollFor(ctx, briefHold+2*roundTrip, holdPoll, func() bool {
-		dest, chooseErr := g.choose(call)
-		return chooseErr == nil && dest.balanced && time.Since(began) >= Cooldown
-	})
-	call.Result.Held += time.Since(began)
-	call.history.noteWait(time.Since(began))
-	if !found && ctx.Err() == nil {
-		return call.giveUp(failure)
-	}
-	return context.Cause(ctx)
-}
-
-// hasThirdServer reports whether a request that has lost two servers has another one to wait for,
-// which an SDK would also try. A spare counts, although its start is not known yet at the loss.
-func (g *Gate) hasThirdServer(call *call) bool {
-	const lostServers = 2
-	inLargerPool := call.balancing != nil && g.pools[call.Group].usualSize.Load() > lostServers
-	return inLargerPool || g.cfg.Cluster.Primary(call.Group).HasSpare
 }
 
 // awaitTarget returns nil once a held request has a target to try. It returns an error if timeLeft
@@ -222,17 +193,11 @@ func (g *Gate) extendHoldIfStarting(call *call) bool {
 	return starting
 }
 
-// mayHaveCausedOutage reports whether a request could crash a restarted server too, and double the
-// outage. One that has lost a single server counts as a bystander if another has lost several meanwhile.
+// mayHaveCausedOutage reports whether a request has lost its group's only server. It could crash that
+// again after the restart, which it would not reach without a gate.
 func (g *Gate) mayHaveCausedOutage(call *call) bool {
-	allowance := call.allowance()
-	if !allowance.HasCrashed() {
-		return false
-	}
-	if allowance.LostOnlyOne() && call.balancing != nil {
-		return g.pools[call.Group].repeatedCrash.Load() < call.Began.UnixNano()
-	}
-	return true
+	inPool := call.balancing != nil && g.pools[call.Group].usualSize.Load() > 1
+	return call.allowance().Failures > 0 && !inPool
 }
 
 // extendHold restarts the hold time of a request whose server is expected to come, for up to

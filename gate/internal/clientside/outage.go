@@ -26,7 +26,6 @@ const (
 // updateUsualSize records that the pool has had so many servers for the time elapsed. One that stays
 // away for longer than a start may take is no longer expected: it was removed, or is a spare.
 func (p *pool) updateUsualSize(present int, elapsed time.Duration) {
-	p.reduced.Store(int64(present) < p.usualSize.Load())
 	if present == 0 {
 		return
 	}

@@ -47,10 +47,6 @@ type pool struct {
 	cursor atomic.Int64
 	// usualSize is the most servers that have lately worked at once. It includes those that restart.
 	usualSize atomic.Int64
-	// reduced is set while fewer than those work.
-	reduced atomic.Bool
-	// repeatedCrash is when a request last lost a second server in a row, in Unix nanoseconds.
-	repeatedCrash atomic.Int64
 	// outageEnded is when a held request last got a server after an outage, in Unix nanoseconds.
 	outageEnded atomic.Int64
 	// sessionTurn counts the sessions, which go to the servers in turn.
@@ -168,11 +164,15 @@ func (p *pool) servers() []balance.Server {
 	return servers
 }
 
-// leastTroubled returns the servers to use if none works. A stall may be over in a moment, so
-// stalled ones are better than those that are lost or whose answers are wrong.
+// leastTroubled returns the servers to use if none works. Slow ones are best. A stall may be over in a
+// moment, so stalled ones are better than those that are lost or whose answers are wrong.
 func (p *pool) leastTroubled(servers []balance.Server) []balance.Server {
-	mayRecover := func(s balance.Server) bool { return !s.Wrong && !p.isLost(s) }
-	if slices.ContainsFunc(servers, func(s balance.Server) bool { return s.Stalled && mayRecover(s) }) {
+	onlySlow := func(s balance.Server) bool { return s.Slowed && !s.Stalled && !p.silent(s.Node) }
+	mayRecover := func(s balance.Server) bool { return (!s.Wrong || s.Slowed) && !p.isLost(s) }
+	switch {
+	case slices.ContainsFunc(servers, onlySlow):
+		return only(servers, onlySlow)
+	case slices.ContainsFunc(servers, func(s balance.Server) bool { return s.Stalled && mayRecover(s) }):
 		return only(servers, mayRecover)
 	}
 	return servers

@@ -38,7 +38,7 @@ func (c *call) prefetch(req *http.Request, res *http.Response) *protocol.Failure
 	}
 
 	if stream := dialect.OfStream(res); stream != nil {
-		return awaitOutput(res, stream, c.rivalLead)
+		return awaitOutput(res, stream)
 	}
 
 	body := bufio.NewReaderSize(res.Body, 1)
@@ -50,26 +50,21 @@ func (c *call) prefetch(req *http.Request, res *http.Response) *protocol.Failure
 	return nil
 }
 
-// awaitOutput buffers a stream until it has had more than lead events of output, or has ended. A
-// server may open a stream although it is behind the first server, or hangs too.
-func awaitOutput(res *http.Response, stream *dialect.Dialect, lead int) *protocol.Failure {
-	const maxBuffered = 1 << 20 // a stream that has sent that much counts as ahead
+// awaitOutput buffers a stream until it has had output. A server may open a stream although it hangs
+// too.
+func awaitOutput(res *http.Response, stream *dialect.Dialect) *protocol.Failure {
+	const maxBuffered = 1 << 20 // a stream that has sent that much counts as working
 	var buffered bytes.Buffer
 	source := res.Body
 	defer exchange.SetReader(res, io.MultiReader(&buffered, source))
 
 	scanner := dialect.OutputScanner{Stream: stream}
 	part := make([]byte, 4<<10)
-	events := 0
-	for events <= lead && buffered.Len() < maxBuffered {
+	for buffered.Len() < maxBuffered {
 		n, err := source.Read(part)
 		buffered.Write(part[:n])
-		if scanner.Scan(part[:n]) {
-			events += max(1, bytes.Count(part[:n], []byte(stream.Terminator())))
-		}
-
 		switch {
-		case errors.Is(err, io.EOF) && events > 0:
+		case scanner.Scan(part[:n]):
 			return nil
 		case errors.Is(err, io.EOF):
 			return &protocol.Failure{Final: true, Reason: "the model server ended its stream without output"}

@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/hastate/hastate/gate/internal/balance"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/protocol"
 )
@@ -17,10 +16,8 @@ import (
 // raceRetry is the time between two tries to start a second attempt.
 const raceRetry = 250 * time.Millisecond
 
-var errSecondAttemptLost = errors.New("the model server of its second attempt has failed")
-
-// secondAttempt races the first attempt of a request whose host is silent or whose engine has
-// stalled. It gets as far as the first output of a response. If the first attempt has delivered
+// secondAttempt races the first attempt of a request whose host is silent or whose server is
+// ejected for a stall. It gets as far as the first output of a response. If the first attempt has delivered
 // none by then, the first is canceled, and the request's usual retry finds the response already
 // there.
 type secondAttempt struct {
@@ -32,12 +29,6 @@ type secondAttempt struct {
 	waitingSince int64
 	// stream is the one that the client's call had when the race began, or nil.
 	stream *resumable
-	// fellSilent is set if first had had output when the race began.
-	fellSilent bool
-	// linkWasSilent is set if the network could explain the silence then.
-	linkWasSilent bool
-	// displaced is what call.isDisplacedStream reported then.
-	displaced bool
 	// cause is what is wrong with the first attempt.
 	cause error
 	// mayWait lets the second attempt queue, with priority, when all servers are full.
@@ -116,32 +107,22 @@ func (c *call) stillWaiting(attempt *exchange.Attempt, since int64) bool {
 
 // escape moves a stream away from a server that is to continue it, and has not responded yet. Such
 // an attempt cannot be raced: the stream is between two servers, or it is the second attempt itself.
-// escape reports whether it has canceled the attempt.
+// It does so once, because the stream's own prompt may be what stalls each server. escape reports
+// whether it has canceled the attempt.
 func (c *call) escape(attempt *exchange.Attempt, cause error, terms raceTerms) bool {
 	stream, unlock := c.lockWithStream()
 	defer unlock()
-	if stream == nil || !attempt.Active() || attempt.WaitingSince() == 0 {
+	if stream == nil || !attempt.Active() || attempt.WaitingSince() == 0 || c.escaped {
 		return false
 	}
-
-	// A blocked server may be buffering too, which is worth waiting for while the first one may work.
-	firstIsSilent := c.second != nil && errors.Is(c.second.cause, exchange.ErrUnresponsive)
-	leaves := !terms.unsure || (terms.blocked && firstIsSilent)
-
-	betweenServers := attempt == c.attempt && !stream.active
-	promptIsUnsent := c.awaitsProbe.Load()
-	secondLeaves := attempt != c.attempt && (promptIsUnsent || (c.attempt.Outputs() > 0 && leaves))
-	if !betweenServers && !secondLeaves {
+	if attempt == c.attempt && stream.active {
 		return false
 	}
-	if !terms.mayWait || !terms.canContinue(c.Exchange, stream.model) {
+	mayHaveStalledBoth := attempt != c.attempt && errors.Is(cause, exchange.ErrStalled) && !stream.splicer.Delivered()
+	if mayHaveStalledBoth || !terms.mayWait || !terms.canContinue(c.Exchange, stream.model) {
 		return false
 	}
-	// The budget is for a stream whose own prompt may be what stalls each server.
-	isBystander := promptIsUnsent || (betweenServers && c.foundStalled.Load())
-	if !isBystander && !c.budget.SpendEscape() {
-		return false
-	}
+	c.escaped = true
 	attempt.Cancel(movedError{cause})
 	return true
 }
@@ -149,7 +130,6 @@ func (c *call) escape(attempt *exchange.Attempt, cause error, terms raceTerms) b
 // newSecondAttempt returns a second attempt that races first, or nil if the request may have none
 // now. cause is what is wrong with first. The caller runs the second attempt.
 func (g *Gate) newSecondAttempt(first *exchange.Attempt, now time.Time, cause error, mayWait bool) *secondAttempt {
-	const balanced = true // only balanced requests race
 	parent := callOf(first.Request)
 	since := first.WaitingSince()
 	stream, unlock := parent.lockWithStream()
@@ -160,7 +140,7 @@ func (g *Gate) newSecondAttempt(first *exchange.Attempt, now time.Time, cause er
 		return nil
 	}
 	// A second attempt may be lost too, so the request needs a retry to spare.
-	if parent.allowance().LastTry(balanced) || !parent.stillWaiting(first, since) {
+	if parent.allowance().LastTry() || !parent.stillWaiting(first, since) {
 		return nil
 	}
 
@@ -172,23 +152,14 @@ func (g *Gate) newSecondAttempt(first *exchange.Attempt, now time.Time, cause er
 	}
 
 	second := &secondAttempt{
-		call:          parent.fork(g.cfg.Node),
-		first:         first,
-		waitingSince:  since,
-		stream:        stream,
-		fellSilent:    first.Outputs() > 0,
-		linkWasSilent: g.cfg.Peers.HasSilentConnection(first.Server.Node),
-		displaced:     parent.isDisplacedStream(),
-		cause:         cause,
-		mayWait:       mayWait,
-		won:           make(chan struct{}),
-		lost:          make(chan struct{}),
-	}
-
-	// A silent stream may be healthy. Then the output that is held back, such as the beginning of a
-	// tool call, would be lost to a second attempt that has only begun.
-	if stream != nil && stream.probe == nil && errors.Is(cause, exchange.ErrStalled) {
-		second.call.rivalLead = stream.splicer.Held()
+		call:         parent.fork(g.cfg.Node),
+		first:        first,
+		waitingSince: since,
+		stream:       stream,
+		cause:        cause,
+		mayWait:      mayWait,
+		won:          make(chan struct{}),
+		lost:         make(chan struct{}),
 	}
 	second.ctx, second.cancel = context.WithCancel(parent.out.Context())
 	parent.second = second
@@ -245,12 +216,6 @@ func (s *secondAttempt) run(gate *Gate) {
 	// The attempt broke off by itself, and was not canceled by this gate.
 	serverFailed := failure != nil && failure.Started && s.ctx.Err() == nil && !escaped
 
-	if reachedServer && !serverFailed && !escaped && errors.Is(s.cause, exchange.ErrStalled) {
-		// Connecting and sending take two round trips, in which no server works on it.
-		inTransit := 2 * gate.gates.RoundTrip(call.target.name(gate.cfg.Node), call.Group)
-		s.chargeStall(time.Since(call.attemptBegan) - inTransit)
-	}
-
 	// With a response, end the race. Either the request adopts the response, or ctx is canceled.
 	if failure == nil {
 		s.finishRace()
@@ -268,8 +233,8 @@ func (s *secondAttempt) run(gate *Gate) {
 
 		// A draining server does not know if the first attempt has used up a retry meanwhile.
 		drained := failure.Kind == protocol.KindDrained || failure.Kind == protocol.KindYielded
-		if !drained && !gate.recordLoss(call, failure.Cause, noNewOutput) {
-			s.cancelFirst()
+		if !drained {
+			gate.recordLoss(call, failure.Cause, noNewOutput) // the first attempt goes on in any case
 		}
 	}
 	call.End()
@@ -286,36 +251,6 @@ func (s *secondAttempt) run(gate *Gate) {
 	}
 	parent.mu.Unlock()
 	close(s.lost)
-}
-
-// cancelFirst ends a request whose second attempt has used up its retries, unless the first has
-// delivered meanwhile. That one may be in a queue, and would crash one more server when it starts.
-func (s *secondAttempt) cancelFirst() {
-	parent := s.call.parent
-	_, unlock := parent.lockWithStream()
-	defer unlock()
-	if parent.stillWaiting(s.first, s.waitingSince) {
-		s.first.Cancel(errSecondAttemptLost)
-	}
-}
-
-// chargeStall records a race for a stall, so that the budget limits further ones. ran is how long
-// the second attempt has run.
-func (s *secondAttempt) chargeStall(ran time.Duration) {
-	budget := &s.call.parent.budget
-	if s.fellSilent {
-		budget.SpendSilence()
-		if s.linkWasSilent {
-			budget.RefundSilence()
-		}
-		return
-	}
-	// An engine may seem stalled only because of this request's long prompt, which would stall each
-	// server that gets it. An attempt that has ended at once has stalled none. Without a prompt, the
-	// request may just be long, and would be raced again at each silence of its server.
-	if ran >= longWait || !s.call.Info.Generates {
-		budget.SpendStall(time.Now())
-	}
 }
 
 // send returns nil when the second attempt has a response, which is then in call.prefetched. It
@@ -381,9 +316,6 @@ func (s *secondAttempt) finishRace() {
 	if stream != nil {
 		stream.active = false // the first server's output must not reach the client anymore
 	}
-	if errors.Is(s.cause, exchange.ErrStalled) && s.fellSilent {
-		parent.budget.RefundSilence()
-	}
 	s.first.Cancel(movedError{s.cause})
 }
 
@@ -397,39 +329,19 @@ func (c *call) dropSecond(first *exchange.Attempt) {
 }
 
 // endNeedlessRace cancels the second attempt that races first, if first has delivered something or
-// its server is no longer in trouble. A stream that has stalled must deliver, because its server
-// may have other engines that work, or may keep it in its queue.
+// its server is no longer in trouble.
 func endNeedlessRace(first *exchange.Attempt, inTrouble bool) {
 	call := callOf(first.Request)
 	if call == nil {
 		return // the request is another gate's
 	}
-	if !inTrouble {
-		call.suspected.Store(false)
-	}
 
 	call.mu.Lock()
 	defer call.mu.Unlock()
-	if call.second == nil {
-		return
-	}
 	// Each delivery ends the attempt's current wait.
-	delivered := first.WaitingSince() != call.second.waitingSince
-	streamWaits := call.second.fellSilent || call.second.displaced
-	mustDeliver := errors.Is(call.second.cause, exchange.ErrStalled) && (streamWaits || call.second.mayBeAhead())
-	if delivered || (!inTrouble && !mustDeliver) {
+	if call.second != nil && (!inTrouble || first.WaitingSince() != call.second.waitingSince) {
 		call.dropSecond(first)
 	}
-}
-
-// mayBeAhead reports whether the second attempt has been generating a whole response for a while. The
-// first one may have only waited in the stalled server's queue.
-func (s *secondAttempt) mayBeAhead() bool {
-	call := s.call
-	call.mu.Lock()
-	defer call.mu.Unlock()
-	running := call.attempt != nil && call.attempt.Active()
-	return running && call.Info.SilentWhileItWorks() && time.Since(call.attemptBegan) >= balance.StallTime
 }
 
 // adoptSecond waits for the second attempt after the first has failed. It returns its target if it
@@ -460,8 +372,7 @@ func (c *call) adoptSecond() (_ target, _ *protocol.Failure, decided bool) {
 	case <-second.lost:
 	}
 
-	const balanced = true // only balanced requests race
-	if c.allowance().MayRun(balanced) {
+	if c.allowance().MayRun() {
 		return target{}, nil, false
 	}
 	failure := &protocol.Failure{Status: http.StatusBadGateway, Final: true, Reason: "the second attempt failed too"}

@@ -136,21 +136,6 @@ func (r *resumable) serverHealth() int {
 	return r.gate.sideChannel(r.call.servedBy, r.sent).Health(r.call.out.Context())
 }
 
-// crashedWhileEmpty returns attempts.Loss.EmptyStream for the attempt that has just been lost. An
-// error event is no crash if its server is healthy, or only too busy for the check.
-func (r *resumable) crashedWhileEmpty() bool {
-	call := r.call
-	if r.splicer.Delivered() || call.attempt.Outputs() > 0 {
-		return false
-	}
-	sentError := call.Result.Fault != nil && call.target == call.servedBy
-	if !sentError {
-		return true
-	}
-	health := r.serverHealth()
-	return health >= http.StatusInternalServerError && health != http.StatusGatewayTimeout
-}
-
 // reconnect makes the next server's response the stream's source. readErr is the error that ended
 // the last server's stream. If that is splice.ErrNextStep, no server has failed: the response has
 // another part, which needs its own request.
@@ -278,9 +263,7 @@ func (r *resumable) prepare(dest target, req *http.Request) *protocol.Failure {
 		if !responded || r.nextProbe.key != gate.probeKey(call, dest, fields) {
 			r.nextProbe = gate.probePrefill(call, dest, req, fields)
 		}
-		call.original().awaitsProbe.Store(true)
 		support, err := r.nextProbe.wait(ctx)
-		call.original().awaitsProbe.Store(false)
 		if err != nil {
 			return unavailable("cannot verify that the next model server continues responses: " + err.Error())
 		}

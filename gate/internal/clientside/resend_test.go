@@ -138,7 +138,7 @@ func TestResend_ServerError(t *testing.T) {
 	}{
 		"dead engine":     {http.StatusServiceUnavailable, http.StatusOK, 1, ""},
 		"healthy server":  {http.StatusOK, http.StatusInternalServerError, 1, ""},
-		"no health route": {http.StatusNotFound, http.StatusInternalServerError, 2, "false"},
+		"no health route": {http.StatusNotFound, http.StatusInternalServerError, 3, "false"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -202,7 +202,7 @@ func TestResume_Unanswered(t *testing.T) {
 			n1 := w.Add("n1", handler, gatetest.WithResume(resume.Same))
 			w.Serve(n1, 7)
 			res, text := gatetest.Ask(t, n1, "POST", gatetest.ChatPath, gatetest.Completion(gatetest.ChatPath, ""))
-			if res.StatusCode != want || calls.Load() != 2 {
+			if res.StatusCode != want || calls.Load() != min(crashes+1, 3) {
 				t.Errorf("after %d crashes: %d %q, %d calls", crashes, res.StatusCode, text, calls.Load())
 			}
 			calls.Store(0)

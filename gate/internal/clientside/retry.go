@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/attempts"
-	"github.com/hastate/hastate/gate/internal/balance"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/internal/upstream"
@@ -87,11 +86,8 @@ func (c *call) original() *call {
 func (c *call) allowance() attempts.Allowance { return c.original().budget.State() }
 
 // retriesExhausted reports whether the request has failed with so many servers that it may be the
-// cause. It applies the stricter limit of an unbalanced request to all.
-func (c *call) retriesExhausted() bool {
-	const balanced = false
-	return !c.allowance().MayRun(balanced)
-}
+// cause.
+func (c *call) retriesExhausted() bool { return !c.allowance().MayRun() }
 
 // startCooldown makes the next hold pause for the cooldown before the request returns to the same
 // target. It sets half of that, because each hold doubles the pause first.
@@ -102,7 +98,7 @@ func (c *call) startCooldown() { c.pause = c.Config.Cooldown / 2 }
 // reported the failure. newOutput is set if the client got output from the attempt.
 func (g *Gate) recordLoss(call *call, connErr error, newOutput bool) bool {
 	budget := &call.original().budget
-	balanced := call.balancing != nil
+	call.visit.Lost()
 
 	// If an event canceled the attempt, the connection's error says nothing about the network. The
 	// exception is an event that says that the host is unresponsive.
@@ -110,18 +106,22 @@ func (g *Gate) recordLoss(call *call, connErr error, newOutput bool) bool {
 		connErr = nil
 	}
 
-	// A loss counts as a crash that the request may have caused. The exception is a connection to
-	// another gate of a pool that timed out or was closed here, which points to the network.
-	mayBeNetwork := connErr != nil && balanced && call.target.local == nil
-	networkAtFault := mayBeNetwork && closedOrTimedOut(connErr)
-	crash := !networkAtFault
-	emptyStream := balanced && call.stream != nil && call.stream.crashedWhileEmpty()
-	budget.Lose(attempts.Loss{Crash: crash, Output: newOutput, EmptyStream: emptyStream})
-	call.visit.Lost()
-
-	// The next server must not be killed for the same long request.
-	if balanced && call.attempt.Outputs() == 0 && time.Since(call.attemptBegan) >= 2*balance.StallTime {
-		call.balancing.MayTakeLong = true
+	// A connection to another gate of a pool that timed out or was closed here points to the network.
+	mayBeNetwork := connErr != nil && call.balancing != nil && call.target.local == nil
+	switch {
+	case mayBeNetwork && closedOrTimedOut(connErr):
+		budget.Lose(false)
+	case !budget.State().NeedsCrash():
+		budget.Lose(true)
+	case g.serverDown(call):
+		budget.Lose(true)
+		if call.Digest == "" { // no gate would refuse it
+			budget.Exhaust()
+		}
+	case mayBeNetwork:
+		budget.Lose(false)
+	default:
+		budget.Exhaust()
 	}
 
 	call.startCooldown()
@@ -129,17 +129,8 @@ func (g *Gate) recordLoss(call *call, connErr error, newOutput bool) bool {
 		call.lastLostNode = call.target.name(g.cfg.Node)
 	}
 
-	// If this crash uses up the retries and the network may be at fault, ask the server. Unless it
-	// is known to be down, the loss does not count as a crash after all.
-	if mayBeNetwork && crash && call.retriesExhausted() && !g.serverDown(call) {
-		budget.Excuse()
-	}
-	if balanced && !budget.State().MayWait() {
-		g.pools[call.Group].repeatedCrash.Store(time.Now().UnixNano())
-	}
-
 	// After new output, the next attempt continues the stream and repeats nothing.
-	return budget.State().MayRun(balanced) && (newOutput || call.repeatable())
+	return budget.State().MayRun() && (newOutput || call.repeatable())
 }
 
 // closedOrTimedOut reports whether a connection timed out or was closed by this gate.
@@ -151,9 +142,12 @@ func closedOrTimedOut(err error) bool {
 	return ok && netErr.Timeout()
 }
 
-// serverDown reports whether the remote server of a lost attempt is known to have failed. It
-// repeats a health check for as long as the network fails, and reports false if that times out.
+// serverDown reports whether the server of a lost attempt is known to have failed. It repeats a
+// health check for as long as the network fails, and reports false if that times out.
 func (g *Gate) serverDown(call *call) bool {
+	if local := call.target.local; local != nil {
+		return local.Down()
+	}
 	ctx, cancel := context.WithTimeout(call.out.Context(), min(upstream.DialTimeout, g.cfg.Limits.HoldTime))
 	defer cancel()
 	channel := g.cfg.Peers.ToServer(call.target.node, call.Group)

@@ -33,16 +33,15 @@ func (c resettingConn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-func TestBalance_FailingLinksAreNoCrashes(t *testing.T) {
+func TestBalance_ARequestOutlastsThreeLostLinksOrServers(t *testing.T) {
 	for name, c := range map[string]struct {
 		health    int
 		midStream bool
-		wantLost  int64
 	}{
-		"before the response":        {http.StatusOK, false, 3},
-		"in the stream":              {http.StatusOK, true, 3},
-		"crashes":                    {http.StatusServiceUnavailable, false, 3},
-		"crashes during the streams": {http.StatusServiceUnavailable, true, 2},
+		"before the response":        {http.StatusOK, false},
+		"in the stream":              {http.StatusOK, true},
+		"crashes":                    {http.StatusServiceUnavailable, false},
+		"crashes during the streams": {http.StatusServiceUnavailable, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -92,7 +91,7 @@ func TestBalance_FailingLinksAreNoCrashes(t *testing.T) {
 				_, text, err := gatetest.TryAsk(t, entry, http.MethodPost, gatetest.TextPath,
 					gatetest.Completion(gatetest.TextPath, `,"temperature":0`))
 				served := err == nil && strings.Contains(text, "[DONE]")
-				if served != (c.health == http.StatusOK) || lost.Load() != c.wantLost {
+				if !served || lost.Load() != 3 {
 					t.Errorf("%d lost attempts, then %v after %q", lost.Load(), err, text)
 				}
 			})

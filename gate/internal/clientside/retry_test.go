@@ -20,7 +20,7 @@ import (
 )
 
 // Neither the gate nor http.Transport, which would try every pooled connection, sends a third time.
-func TestRetry_AtMostOnce(t *testing.T) {
+func TestRetry_AtMostThreeAttempts(t *testing.T) {
 	gatetest.EachStep(t, func(t *testing.T, step gatetest.Step) {
 		t.Helper()
 		const pooled = 4
@@ -33,7 +33,9 @@ func TestRetry_AtMostOnce(t *testing.T) {
 				warm.Wait()
 				return
 			}
-			calls.Add(1)
+			if r.URL.Path == "/" {
+				calls.Add(1)
+			}
 			panic(http.ErrAbortHandler)
 		})
 		large := strings.Repeat("x", buffer.SmallBody+1)
@@ -43,10 +45,10 @@ func TestRetry_AtMostOnce(t *testing.T) {
 			headers      []string
 			want         int64
 		}{
-			{"GET", "", nil, 2},
-			{"GET", large, nil, 2},
-			{"POST", "x", []string{"Idempotency-Key", "k"}, 2},
-			{"POST", large, []string{"Idempotency-Key", "k"}, 2},
+			{"GET", "", nil, 3},
+			{"GET", large, nil, 3},
+			{"POST", "x", []string{"Idempotency-Key", "k"}, 3},
+			{"POST", large, []string{"Idempotency-Key", "k"}, 3},
 			{"POST", large, nil, 1},
 			{"GET", "", []string{"Connection", "Upgrade", "Upgrade", "websocket"}, 1},
 		} {

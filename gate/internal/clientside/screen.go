@@ -128,8 +128,12 @@ func (g *Gate) engineFailed(call *call, dest target, res *http.Response) bool {
 
 	// The check was inconclusive, as with Ollama, which has no health route and responds with 500
 	// when its runner dies. Assume a dead engine if the request needed it, unless the status is
-	// that of an overload.
+	// that of an overload, or other servers have said the same.
 	usesEngine := call.Info.Generates || call.Info.ModelSpecific
+	if call.allowance().NeedsCrash() {
+		res.Header.Set(protocol.HeaderShouldRetry, "false")
+		return false
+	}
 	return usesEngine && res.StatusCode != http.StatusServiceUnavailable
 }
 

@@ -17,6 +17,9 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 )
 
+// stalledStatus is that of a server that its health checks have ejected for a stall.
+var stalledStatus = gate.InstanceStatus{Steps: 7, Suspicion: evidence.Suspicion{Stuck: 5 * time.Second}}
+
 // scriptedAttempt is what a server does with one attempt of a stream.
 type scriptedAttempt struct {
 	// reads is the time until it responds with one word.
@@ -24,12 +27,10 @@ type scriptedAttempt struct {
 	// status, unless it is nil, is what the server reports from the start of the attempt. The server
 	// then sends its headers at once, as vLLM does.
 	status *gate.InstanceStatus
-	// blocks holds those headers back, and diesEarly ends the attempt before its word.
-	blocks, diesEarly bool
+	// blocks holds those headers back.
+	blocks bool
 	// It then finishes the stream, unless one of these is set.
 	crashes, hangs bool
-	// fallsSilent is hangs without a suspicion, and with losesHost its gate sends no more reports.
-	fallsSilent, losesHost bool
 }
 
 // scriptedPool is four servers, which treat the attempts of one stream as a script says.
@@ -53,17 +54,10 @@ func (p *scriptedPool) start(t *testing.T) *gatetest.Node {
 	for _, name := range names {
 		var status atomic.Pointer[gate.InstanceStatus]
 		status.Store(&gate.InstanceStatus{Steps: 7})
-		var lost atomic.Bool
 		reports := func(c *gate.Config) {
-			c.Instances[0].Available = func() bool { // the gate calls it for each report
-				if lost.Load() {
-					<-t.Context().Done()
-				}
-				return true
-			}
 			c.Instances[0].Status = func() gate.InstanceStatus { return *status.Load() }
 		}
-		p.nodes = append(p.nodes, w.Add(name, p.server(&status, &lost), gatetest.InferenceGroup, pooled, reports))
+		p.nodes = append(p.nodes, w.Add(name, p.server(&status), gatetest.InferenceGroup, pooled, reports))
 	}
 	entry := w.Add("entry", nil, gatetest.InferenceGroup, pooled, func(c *gate.Config) {
 		gatetest.SetProbeTimeout(c, time.Second)
@@ -73,11 +67,10 @@ func (p *scriptedPool) start(t *testing.T) *gatetest.Node {
 	return entry
 }
 
-func (p *scriptedPool) server(status *atomic.Pointer[gate.InstanceStatus], lost *atomic.Bool) http.HandlerFunc {
+func (p *scriptedPool) server(status *atomic.Pointer[gate.InstanceStatus]) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
-		if r.URL.Path == gatetest.ChatPath { // see occupy
-			status.Store(&gate.InstanceStatus{Steps: 7, Running: 1})
+		if r.URL.Path == gatetest.ChatPath { // a chat never ends
 			<-r.Context().Done()
 		}
 		if r.URL.Path != gatetest.TextPath {
@@ -98,20 +91,15 @@ func (p *scriptedPool) server(status *atomic.Pointer[gate.InstanceStatus], lost 
 		if retry.Sleep(r.Context(), attempt.reads) != nil {
 			return
 		}
-		if attempt.diesEarly {
-			panic(http.ErrAbortHandler)
-		}
 
+		status.Store(&gate.InstanceStatus{Steps: 8})
 		send(`{"id":"c","choices":[{"index":0,"text":" word","finish_reason":null}]}`)
 		_ = retry.Sleep(r.Context(), time.Second)
 		switch {
 		case attempt.crashes:
 			panic(http.ErrAbortHandler)
-		case attempt.fallsSilent, attempt.losesHost:
-			lost.Store(attempt.losesHost)
-			<-r.Context().Done()
 		case attempt.hangs:
-			status.Store(&gate.InstanceStatus{Steps: 7, Suspicion: evidence.Suspicion{Stuck: 5 * time.Second}})
+			status.Store(&stalledStatus)
 			<-r.Context().Done()
 		default:
 			send(`{"id":"c","choices":[{"index":0,"text":"","finish_reason":"stop"}]}`)
@@ -144,8 +132,8 @@ func TestStall_AStreamLeavesASecondServer(t *testing.T) {
 		works   = scriptedAttempt{}
 		crashes = scriptedAttempt{crashes: true}
 		hangs   = scriptedAttempt{reads: 2 * time.Second, hangs: true}
-		isHung  = scriptedAttempt{reads: time.Hour}
-		isSlow  = scriptedAttempt{reads: 20 * time.Second}
+		isHung  = scriptedAttempt{reads: time.Hour, status: &stalledStatus, blocks: true}
+		isSlow  = scriptedAttempt{reads: 20 * time.Second, status: &stalledStatus, blocks: true}
 	)
 	for name, script := range map[string][]scriptedAttempt{
 		"the next server is hung":              {crashes, isHung, works},
@@ -172,40 +160,19 @@ func TestStall_AStreamLeavesASecondServer(t *testing.T) {
 	}
 }
 
-func TestStall_ASecondAttemptAtAServerWithoutCounters(t *testing.T) {
-	for name, c := range map[string]struct {
-		first        scriptedAttempt
-		unresponsive time.Duration
-		attempts     int64
-	}{
-		"it leaves a blocked front end":   {scriptedAttempt{losesHost: true}, 5 * time.Second, 3},
-		"both may be working":             {scriptedAttempt{fallsSilent: true}, 5 * time.Second, 2},
-		"it may be buffering a tool call": {scriptedAttempt{losesHost: true}, 0, 2},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				suspicion := evidence.Suspicion{Stuck: 20 * time.Second, Unresponsive: c.unresponsive}
-				pool := &scriptedPool{script: []scriptedAttempt{
-					c.first,
-					{reads: 20 * time.Second, status: &gate.InstanceStatus{Suspicion: suspicion}},
-					{},
-				}}
-				if words := streamWords(t, pool.start(t)); words != 2 || pool.attempts.Load() != c.attempts {
-					t.Errorf("%d words in %d attempts, want 2 in %d", words, pool.attempts.Load(), c.attempts)
-				}
-			})
-		})
-	}
+func TestStall_ARequestWithoutOutputStallsAtMostTwoServers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		pool := &scriptedPool{script: []scriptedAttempt{{reads: 30 * time.Second, status: &stalledStatus}}}
+		if words := streamWords(t, pool.start(t)); words != 1 || pool.attempts.Load() != 2 {
+			t.Errorf("%d words in %d attempts, want 1 in 2", words, pool.attempts.Load())
+		}
+	})
 }
 
-// A server that has not worked yet, or is known to recover, is blocked without being stalled.
-func TestStall_AContinuationMayBeWhatBlocksItsServer(t *testing.T) {
+func TestStall_AStreamInTheQueueOfAWorkingServerStays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		unresponsive := &gate.InstanceStatus{Suspicion: evidence.Suspicion{Unresponsive: 3 * time.Second}}
-		pool := &scriptedPool{script: []scriptedAttempt{
-			{crashes: true},
-			{reads: 20 * time.Second, status: unresponsive, blocks: true},
-		}}
+		full := &gate.InstanceStatus{Steps: 7, Running: 2, Queued: 1}
+		pool := &scriptedPool{script: []scriptedAttempt{{crashes: true}, {reads: 30 * time.Second, status: full}}}
 		if words := streamWords(t, pool.start(t)); words != 2 || pool.attempts.Load() != 2 {
 			t.Errorf("%d words in %d attempts, want 2 in 2", words, pool.attempts.Load())
 		}

@@ -52,94 +52,54 @@ func newSpilling(t *testing.T, first, second http.Handler) *spilling {
 	return s
 }
 
-func TestStall_TheCauseStaysOffTheLastServer(t *testing.T) {
+func TestStall_TheRequestThatMayBeTheCauseStays(t *testing.T) {
 	long := `{"messages":[{"role":"user","content":"` + strings.Repeat("word ", 1000) + `"}]}`
 	for name, c := range map[string]struct {
 		body         string
-		unresponsive time.Duration
-		// stays is for how long it must not be copied, and moves is set if it is afterward.
-		stays time.Duration
-		moves bool
+		mayBeWorking bool
+		stays        bool
 	}{
-		"a long prompt":       {body: long, stays: 5 * time.Minute},
-		"a blocked front end": {body: "{}", unresponsive: time.Second, stays: 100 * time.Second, moves: true},
-		"an ordinary request": {body: "{}", stays: 20 * time.Second, moves: true},
+		"a long prompt": {body: long, stays: true},
+		"the oldest at a server without counters": {body: "{}", mayBeWorking: true, stays: true},
+		"an ordinary request":                     {body: "{}"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				first, second := newManual("n1"), newManual("n2")
 				s := newSpilling(t, first, second)
-				suspicion := evidence.Suspicion{Unresponsive: c.unresponsive}
-				s.status.Store(&gate.InstanceStatus{Steps: 7, Suspicion: suspicion})
 				cause := gatetest.Visit(t, s.entry)
 				cause.Send(gatetest.RawRequest("POST", gatetest.ChatPath, c.body))
 				<-first.arrived
-
-				// A request that it holds up moves.
 				wait.Elapse(time.Second)
 				bystander := gatetest.Visit(t, s.entry)
 				bystander.Send(gatetest.RawRequest("POST", gatetest.ChatPath, "{}"))
-				<-second.arrived
-				second.respond <- struct{}{}
-				bystander.Receives("POST", "n2")
+				<-first.arrived
 
-				wait.Elapse(c.stays - 7*time.Second)
+				wait.Elapse(8 * time.Second)
 				if len(second.arrived) > 0 {
-					t.Fatal("the cause was copied")
+					t.Fatal("a request was copied, although its server is not ejected")
 				}
-				if c.moves {
-					<-second.arrived
+
+				ejected := stalledStatus
+				ejected.Suspicion.MayBeWorking = c.mayBeWorking
+				s.status.Store(&ejected)
+				wait.Elapse(8 * time.Second)
+				copies := len(second.arrived)
+				if want := map[bool]int{true: 1, false: 2}[c.stays]; copies != want {
+					t.Errorf("%d requests were copied, want %d", copies, want)
+				}
+				for range copies {
 					second.respond <- struct{}{}
 					<-first.canceled
-					<-first.canceled
-					return
 				}
-				first.respond <- struct{}{}
+				bystander.Receives("POST", "n2")
+				if c.stays {
+					first.respond <- struct{}{}
+					cause.Receives("POST", "n1")
+				}
 			})
 		})
 	}
-}
-
-func TestStall_TheCauseWaitsForASecondServer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		first, second := newManual("n1"), newManual("n2")
-		s := newSpilling(t, first, second)
-		long := `{"messages":[{"role":"user","content":"` + strings.Repeat("word ", 1000) + `"}]}`
-		gatetest.Visit(t, s.entry).Send(gatetest.RawRequest("POST", gatetest.ChatPath, long))
-		<-first.arrived
-		wait.Elapse(10 * time.Second)
-
-		s.status.Store(&gate.InstanceStatus{Failed: true, Suspicion: evidence.Suspicion{Wrong: "it restarts"}})
-		<-first.canceled
-		wait.Elapse(time.Minute)
-		if len(second.arrived) > 0 {
-			t.Fatal("it went to the last server")
-		}
-
-		// In the end it must not fail beside a server that works.
-		<-second.arrived
-		second.respond <- struct{}{}
-	})
-}
-
-func TestStall_TheCauseStaysOnADrainingServerThatHasRecovered(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		first, second := newManual("n1"), newManual("n2")
-		s := newSpilling(t, first, second)
-		long := `{"stream":true,"messages":[{"role":"user","content":"` + strings.Repeat("word ", 1000) + `"}]}`
-		client := gatetest.Visit(t, s.entry)
-		client.Send(gatetest.RawRequest("POST", gatetest.ChatPath, long))
-		<-first.arrived
-		wait.Elapse(8 * time.Second)
-
-		s.status.Store(&gate.InstanceStatus{Steps: 8, Isolated: true})
-		wait.Elapse(time.Second)
-		if len(first.canceled) > 0 {
-			t.Fatal("it has left its server, and must now wait for a second one")
-		}
-		first.respond <- struct{}{}
-		client.Receives("POST", "n1")
-	})
 }
 
 func TestStall_TheCauseLeavesASpareThatYields(t *testing.T) {
@@ -161,6 +121,8 @@ func TestStall_TheCauseLeavesASpareThatYields(t *testing.T) {
 				s := newSpilling(t, hung, second)
 				long := strings.Replace(checkedRequest, "marmot", strings.Repeat("word ", 400), 1)
 				gatetest.Visit(t, s.entry).Send(gatetest.RawRequest("POST", gatetest.ChatPath, long))
+				wait.Elapse(5 * time.Second)
+				s.status.Store(&stalledStatus)
 				wait.Elapse(30 * time.Second)
 				if second.chats.Load() > 0 {
 					t.Fatal("the cause was copied")
@@ -202,7 +164,7 @@ func TestStall_AStreamWithOutputIsNotTheCauseThatHasItsID(t *testing.T) {
 		send(gatetest.ChatPath, checkedRequest)
 		wait.Elapse(4 * time.Second)
 
-		suspicion := evidence.Suspicion{Stuck: 5 * time.Second, Unresponsive: 5 * time.Second}
+		suspicion := evidence.Suspicion{Stuck: 5 * time.Second, MayBeWorking: true}
 		s.status.Store(&gate.InstanceStatus{Steps: 7, Suspicion: suspicion})
 		wait.Elapse(10 * time.Second)
 		if second.checks.Load() == 0 {
@@ -292,41 +254,24 @@ func buffering(silence time.Duration, requests *atomic.Int64) http.Handler {
 	})
 }
 
-func TestStall_ASilentStreamGetsOneSecondAttempt(t *testing.T) {
-	for name, c := range map[string]struct {
-		first, second time.Duration
-		// within is when the client must have all of it.
-		within time.Duration
-	}{
-		"its engine hangs":            {time.Hour, 0, 7 * time.Second},
-		"both buffer a tool call":     {20 * time.Second, 20 * time.Second, 21 * time.Second},
-		"both buffer for a long time": {5 * time.Minute, 5 * time.Minute, 301 * time.Second},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				var requests atomic.Int64
-				s := newSpilling(t, buffering(c.first, &requests), buffering(c.second, &requests))
-				s.status.Store(&gate.InstanceStatus{Steps: 7, Running: 1}) // its counters move
+func TestStall_ASilentStreamIsNotCopied(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var requests atomic.Int64
+		s := newSpilling(t, buffering(5*time.Minute, &requests), buffering(0, &requests))
 
-				began := time.Now()
-				req, _ := http.NewRequestWithContext(t.Context(), "POST", "http://"+s.entry.Address+gatetest.TextPath,
-					strings.NewReader(gatetest.Completion(gatetest.TextPath, "")))
-				res, err := gatetest.Browser(t).Transport.RoundTrip(req)
-				if err != nil {
-					t.Fatal(err)
-				}
-				defer res.Body.Close()
-				text, err := io.ReadAll(res.Body)
+		req, _ := http.NewRequestWithContext(t.Context(), "POST", "http://"+s.entry.Address+gatetest.TextPath,
+			strings.NewReader(gatetest.Completion(gatetest.TextPath, "")))
+		res, err := gatetest.Browser(t).Transport.RoundTrip(req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer res.Body.Close()
+		text, err := io.ReadAll(res.Body)
 
-				if words := strings.Count(string(text), " word"); err != nil || words != 2 {
-					t.Errorf("%d words: %v", words, err)
-				}
-				if took := time.Since(began); took > c.within || requests.Load() != 2 {
-					t.Errorf("it took %v and %d attempts", took, requests.Load())
-				}
-			})
-		})
-	}
+		if words := strings.Count(string(text), " word"); err != nil || words != 2 || requests.Load() != 1 {
+			t.Errorf("%d words in %d attempts: %v", words, requests.Load(), err)
+		}
+	})
 }
 
 func TestWrongServer_GetsRequestsOnlyIfAllAre(t *testing.T) {

@@ -163,51 +163,39 @@ func TestHold_WhileTheOnlyServerRestarts(t *testing.T) {
 }
 
 func TestHold_ABystanderAtTheLastServerAwaitsItsRestart(t *testing.T) {
-	for name, c := range map[string]struct {
-		withCause bool
-		want      int
-	}{
-		"another request has crashed both servers": {withCause: true, want: http.StatusOK},
-		"it may be the cause itself":               {want: http.StatusServiceUnavailable},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				w := gatetest.NewWorld(t)
-				pooled := func(cfg *gate.Config) {
-					cfg.Limits = gate.Limits{}
-					cfg.Balance = gate.BalanceSpill
-					cfg.Members = func(string) []string { return []string{"n1", "n2"} }
+	synctest.Test(t, func(t *testing.T) {
+		w := gatetest.NewWorld(t)
+		pooled := func(cfg *gate.Config) {
+			cfg.Limits = gate.Limits{}
+			cfg.Balance = gate.BalanceSpill
+			cfg.Members = func(string) []string { return []string{"n1", "n2"} }
+		}
+		// A server crashes at its time, and is down for five minutes.
+		began := time.Now()
+		addServer := func(name string, crashesAfter time.Duration) {
+			crash := began.Add(crashesAfter)
+			isDown := func() bool { return !time.Now().Before(crash) && time.Since(crash) < 5*time.Minute }
+			w.Add(name, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+				if r.URL.Path == gatetest.ChatPath {
+					wait.Elapse(time.Until(crash))
 				}
-				// A server crashes at its time, and is down for five minutes.
-				began := time.Now()
-				addServer := func(name string, crashesAfter time.Duration) {
-					crash := began.Add(crashesAfter)
-					isDown := func() bool { return !time.Now().Before(crash) && time.Since(crash) < 5*time.Minute }
-					w.Add(name, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-						if r.URL.Path == gatetest.ChatPath {
-							wait.Elapse(time.Until(crash))
-						}
-						if isDown() {
-							panic(http.ErrAbortHandler)
-						}
-					}), pooled, func(cfg *gate.Config) { cfg.Instances[0].Ready = func() bool { return !isDown() } })
+				if isDown() {
+					panic(http.ErrAbortHandler)
 				}
-				addServer("n1", 20*time.Second)
-				addServer("n2", 30*time.Second)
-				entry := w.Add("entry", nil, pooled)
-				w.SetPrimary(gate.Primary{Exists: true, Restarting: true})
+			}), pooled, func(cfg *gate.Config) { cfg.Instances[0].Ready = func() bool { return !isDown() } })
+		}
+		addServer("n1", 20*time.Second)
+		addServer("n2", 30*time.Second)
+		entry := w.Add("entry", nil, pooled)
+		w.SetPrimary(gate.Primary{Exists: true, Restarting: true})
 
-				wait.Elapse(15 * time.Second)
-				if c.withCause {
-					gatetest.Visit(t, entry).Send(gatetest.RawRequest("POST", gatetest.ChatPath, "{}"))
-				}
-				wait.Elapse(10 * time.Second)
-				url := "http://" + entry.Address + gatetest.ChatPath
-				req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, url, strings.NewReader("{}"))
-				expectStatusAfterHold(t, req, c.want)
-			})
-		})
-	}
+		wait.Elapse(15 * time.Second)
+		gatetest.Visit(t, entry).Send(gatetest.RawRequest("POST", gatetest.ChatPath, "{}"))
+		wait.Elapse(10 * time.Second)
+		url := "http://" + entry.Address + gatetest.ChatPath
+		req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, url, strings.NewReader("{}"))
+		expectStatusAfterHold(t, req, http.StatusOK)
+	})
 }
 
 // expectStatusAfterHold sends a request from a client that outwaits any hold, and checks its status.

@@ -58,19 +58,6 @@ func (p *pool) problems() []problem.Problem {
 	var problems []problem.Problem
 	servers := p.servers()
 
-	// Each gate reports what is wrong with its own server.
-	local := problem.Server(p.group, p.cfg.Node)
-	if p.local.Stalled() {
-		problems = append(problems, problem.New(problem.ServerStalled, local,
-			"the engine of group %s on %s makes no progress, so its requests go to other servers if there are any",
-			p.group, p.cfg.Node).Fix("check its log"))
-	}
-	if wrong := p.local.Wrong(); wrong != "" {
-		problems = append(problems, problem.New(problem.ServerWrongAnswers, local,
-			"the model server of group %s on %s gives wrong answers (%s), "+
-				"so its requests go to other servers if there are any",
-			p.group, p.cfg.Node, wrong).Fix("check its log, its GPU and its model files"))
-	}
 	if !p.listsProblems(servers) {
 		return problems
 	}

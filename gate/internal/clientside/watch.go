@@ -197,7 +197,7 @@ func (g *Gate) fallbackCheck() func(*exchange.Exchange) bool {
 }
 
 // checkMember acts on the report of a server with balanced attempts. It races them if the server is
-// silent or stalled, or if their own streams are, and moves them if it is draining.
+// silent or stalled, and moves them if it is draining.
 func (g *Gate) checkMember(pool *pool, server attempts.Server, running []*exchange.Attempt, now time.Time) {
 	silent := pool.silent(server.Node)
 	node := cmp.Or(server.Node, pool.cfg.Node)
@@ -215,15 +215,6 @@ func (g *Gate) checkMember(pool *pool, server attempts.Server, running []*exchan
 	}
 
 	// An attempt leaves only for a server that works.
-	if !silent && !report.Stalled {
-		g.raceSilentStreams(pool, node, running, now)
-		if report.Queued > 0 {
-			g.raceQueuedStream(pool, running, now, report)
-		}
-		if report.Blocked {
-			pool.leaveBlocked(running, now, report)
-		}
-	}
 	if !silent && !report.Stalled && !report.Draining {
 		return
 	}
@@ -245,21 +236,16 @@ func (g *Gate) checkMember(pool *pool, server attempts.Server, running []*exchan
 			})
 		}
 	case report.Stalled:
-		g.raceStalled(pool, node, running, now, report, others)
+		g.raceStalled(pool, running, now, report, others)
 	default: // it is draining
 		pool.leaveDraining(running, report, others)
 	}
 }
 
-// leaveDraining moves the requests off a draining server that can continue on one of others. One that
-// may stall the last server stays until the drain ends.
+// leaveDraining moves the requests off a draining server that can continue on one of others.
 func (p *pool) leaveDraining(running []*exchange.Attempt, report balance.Report, others []balance.Server) {
 	event := exchange.Event{Event: attempts.Withdrawing, CanContinue: p.canContinue(report, others)}
-	oneIsLeft := countResponding(others) <= 1
 	for _, attempt := range running {
-		if oneIsLeft && mayStallNextServer(attempt, report) {
-			continue
-		}
 		attempt.Request.Owner.Handle(attempt, event)
 	}
 }
@@ -268,14 +254,10 @@ func (p *pool) leaveDraining(running []*exchange.Attempt, report balance.Report,
 type raceTerms struct {
 	// minWait is how long the first attempt must have waited.
 	minWait time.Duration
-	// allows reports whether a request may have one for that attempt. If it is nil, each may.
-	allows func(*call, *exchange.Attempt) bool
+	// stays reports whether an attempt gets none. It may be nil.
+	stays func(*exchange.Attempt) bool
 	// mayWait is set if they may queue for a place.
 	mayWait bool
-	// unsure is set if the server may only be buffering a tool call.
-	unsure bool
-	// blocked is balance.Report.Blocked.
-	blocked bool
 	// hasRoom is set if a place is free now.
 	hasRoom bool
 	// canContinue is the result of pool.canContinue. It is needed only with mayWait.
@@ -293,7 +275,11 @@ func (g *Gate) race(running []*exchange.Attempt, now time.Time, why attempts.Eve
 			continue
 		}
 		call := callOf(attempt.Request) // it is nil if the request is another gate's
-		mayRace := call != nil && canGetPlace && (terms.allows == nil || terms.allows(call, attempt))
+		mayRace := call != nil && canGetPlace && (terms.stays == nil || !terms.stays(attempt))
+		if mayRace && why == attempts.Stalled && call.isRacedBy(attempt) {
+			call.escape(attempt, exchange.ErrStalled, terms) // it must not stall one server after another
+			continue
+		}
 		event := exchange.Event{Event: why, Alternative: func(*exchange.Exchange) bool { return mayRace }}
 		action := attempt.Request.Owner.Handle(attempt, event)
 		mayEscape := action == attempts.Race || (mayRace && call.isRacedBy(attempt))

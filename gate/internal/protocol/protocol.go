@@ -185,9 +185,6 @@ type Placement struct {
 	Gate   string
 	// WantsLoad asks for HeaderLoad.
 	WantsLoad bool
-	// MayTakeLong is set if the request has lost a server after a long wait without output. That
-	// server may only have been working on it. Release 0.5.0 does not send it.
-	MayTakeLong bool
 	// Yields is set if the request has less than the default priority. Release 0.5.0 does not send it.
 	Yields bool
 	// Clients is how many clients were waiting at the sender when the request got its place. Release
@@ -205,9 +202,6 @@ func (p Placement) Encode(gate string) string {
 	}
 	if p.WantsLoad {
 		query.Set("load", "1")
-	}
-	if p.MayTakeLong {
-		query.Set("long", "1")
 	}
 	if p.Yields {
 		query.Set("yields", "1")
@@ -234,7 +228,6 @@ func ReadPlacement(h http.Header) *Placement {
 		Waited:       query.Has("waited"),
 		Gate:         query.Get("gate"),
 		WantsLoad:    query.Has("load"),
-		MayTakeLong:  query.Has("long"),
 		Yields:       query.Has("yields"),
 		Clients:      int(clients),
 	}

@@ -98,7 +98,9 @@ func NewFields(contentType string) *Fields {
 	return f
 }
 
-var spanNames = [...]string{"messages", "input", "prompt", "prompt_cache_key", "priority", "_debug_render_only"}
+var spanNames = [...]string{
+	"messages", "input", "prompt", "prompt_cache_key", "priority", "tools", "_debug_render_only",
+}
 
 // raw returns one of spanNames from the whole body that f has scanned.
 func (f *Fields) raw(body []byte, name string) gjson.Result {

@@ -37,6 +37,8 @@ type Info struct {
 	Session bool
 	// Streams is set if the request asks for a streamed response.
 	Streams bool
+	// HasTools is set if it offers tools, whose calls a server may hold back until they are complete.
+	HasTools bool
 	// RendersOnly is set if it asks Ollama for its prompt, and not for an answer.
 	RendersOnly bool
 	// MayStore is set if a server may keep the response for later requests.
@@ -61,10 +63,6 @@ func New(method, serverPath string, hasBody bool) Info {
 	}
 }
 
-// SilentWhileItWorks reports whether a request generates text without streaming it, so that a wait
-// of any length may be normal.
-func (i *Info) SilentWhileItWorks() bool { return (i.Generates || i.MayGenerate) && !i.Streams }
-
 // SetBody records what a whole, uncompressed body says. f has scanned it. server is the kind that
 // gets it.
 func (i *Info) SetBody(body []byte, f *Fields, server servers.Kind) {
@@ -74,6 +72,7 @@ func (i *Info) SetBody(body []byte, f *Fields, server servers.Kind) {
 	// Stateful has validated the body.
 	i.Pinned = i.Pinned || !server.NoActingTools && i.HasActingTools(jsonscan.View(body))
 	i.Streams = i.Generates && (stream.Bool() || stream.Type == gjson.Null && i.Dialect.Framing == dialect.NDJSON)
+	i.HasTools = f.raw(body, "tools").IsArray()
 	i.RendersOnly = i.ServerPath == "/api/chat" && f.raw(body, "_debug_render_only").Bool()
 	i.MayStore = i.Generates && i.Dialect.Stores && !f.StoreOff()
 	if i.MakesImage && wantsInlineImage(body, f.scanner.Object) {

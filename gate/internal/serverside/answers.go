@@ -24,6 +24,8 @@ const (
 	// minTimedTokens is the length from which an answer's time says more about the server's pace
 	// than about its prompt.
 	minTimedTokens = 8
+	// maxPromptBytes is how much of a prompt a server reads in about the time of one token.
+	maxPromptBytes = 100
 )
 
 // watchAnswer has generated text judged as it passes. Only the result is kept, and a bad one only
@@ -39,8 +41,7 @@ func (v *Visit) watchAnswer(res *http.Response) {
 	}
 
 	reader := &answerReader{Reader: res.Body, visit: v, stream: stream}
-	// began is zero if the request may have waited in the server's queue.
-	if !v.began.IsZero() {
+	if v.startedAtOnce {
 		reader.took = time.Since(v.began)
 	}
 	exchange.SetReader(res, reader)
@@ -56,6 +57,7 @@ func (s *Server) noteAnswer(answer quality.Answer, asked time.Time) {
 	s.badAnswers.addGood(asked)
 	if answer.Varied() {
 		s.goodAnswers.Add(1)
+		s.lastText.Store(time.Now().UnixNano())
 	}
 }
 
@@ -143,7 +145,8 @@ func (a *answerReader) judgeDocument() {
 	}
 	a.judge(answer)
 
-	if a.took > 0 && answer.Tokens >= minTimedTokens {
+	promptIsShort := a.visit.request.Length <= maxPromptBytes*int64(answer.Tokens)
+	if a.took > 0 && answer.Tokens >= minTimedTokens && promptIsShort {
 		slots := &a.visit.server.slots
 		slots.mu.Lock()
 		defer slots.mu.Unlock()

@@ -50,9 +50,11 @@ func newCrashingPool(t *testing.T, change ...func(*gate.Config)) *crashingPool {
 		} else if hold := p.hold.Load(); hold != nil {
 			(*hold)(r)
 		}
-	}, append(change, gatetest.WithKeys(t))...)
+	}, append(change, gatetest.WithKeys(t), holdBriefly)...)
 	return p
 }
+
+func holdBriefly(c *gate.Config) { c.Limits.HoldTime = 5 * time.Second }
 
 func (p *crashingPool) send(t *testing.T, entry *gatetest.Node, body string, status int, want string, crashes int64) {
 	t.Helper()
@@ -75,7 +77,7 @@ func (p *crashingPool) restart() {
 
 func (p *crashingPool) witness(t *testing.T, id string) *gatetest.Node {
 	t.Helper()
-	n := p.nodes[0].World.Add(id, nil, gatetest.WithKeys(t), func(c *gate.Config) {
+	n := p.nodes[0].World.Add(id, nil, gatetest.WithKeys(t), holdBriefly, func(c *gate.Config) {
 		c.Balance = gate.BalanceSpread
 		gatetest.SetProbeTimeout(c, gatetest.Patience)
 	})
@@ -94,7 +96,7 @@ func TestCrashGuard_RefusesAfterTheThirdCrashAtAnyGate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newCrashingPool(t)
 		first := p.witness(t, "w1")
-		p.send(t, first, gatetest.Poison, http.StatusBadGateway, "", 3)
+		p.send(t, first, gatetest.Poison, http.StatusServiceUnavailable, "", 3)
 		p.restart()
 		for _, entry := range []*gatetest.Node{first, p.witness(t, "w2"), p.nodes[0]} {
 			p.send(t, entry, gatetest.Poison, http.StatusBadRequest, "request_crashes_server", 3)
@@ -107,8 +109,8 @@ func TestCrashGuard_RefusesAfterTheThirdCrashAtAnyGate(t *testing.T) {
 	})
 }
 
-// Any of the requests on a server may be the cause of its crash.
-func TestCrashGuard_BlamesNoRequestThatHadCompany(t *testing.T) {
+// The third crash comes in the suspect's turn, so it does not matter what else the servers have.
+func TestCrashGuard_SinglesOutARequestOnBusyServers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newCrashingPool(t)
 		ctx, leave := context.WithCancel(t.Context())
@@ -126,36 +128,22 @@ func TestCrashGuard_BlamesNoRequestThatHadCompany(t *testing.T) {
 			<-arrived
 		}
 		entry := p.witness(t, "w1")
-		for round := range int64(2) {
-			p.send(t, entry, gatetest.Poison, http.StatusBadGateway, "", 3*round+3)
-			p.restart()
-		}
-		p.cured.Store(true)
-		for _, n := range p.nodes[1:] {
-			defer n.Gate.Cordon(expiredContext(), "default")()
-		}
-		p.send(t, entry, gatetest.Poison, http.StatusOK, "", 6) // by the last server, beside another request
-		if got := p.warnings(); len(got) > 0 {
-			t.Errorf("warnings: %q", got)
-		}
+		p.send(t, entry, gatetest.Poison, http.StatusServiceUnavailable, "", 3)
+		p.restart()
+		p.send(t, entry, gatetest.Poison, http.StatusBadRequest, "request_crashes_server", 3)
 	})
-}
-
-func expiredContext() context.Context {
-	ctx, cancel := context.WithCancel(context.Background())
-	cancel()
-	return ctx
 }
 
 func TestCrashGuard_ARequestThatFindsAServerDeadIsNotBlamed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newCrashingPool(t)
-		p.send(t, p.nodes[0], gatetest.Poison, http.StatusBadGateway, "", 3)
-		p.down.Clear() // no gate knows yet that the servers are gone
-		p.send(t, p.nodes[0], `{"not":"poison"}`, http.StatusBadGateway, "", 6)
+		for _, n := range p.nodes {
+			n.Server().RenewCrashGrace()
+		}
+		p.send(t, p.nodes[0], `{"not":"poison"}`, http.StatusServiceUnavailable, "", 3)
 		p.restart()
 		p.cured.Store(true)
-		p.send(t, p.nodes[0], `{"not":"poison"}`, http.StatusOK, "", 6)
+		p.send(t, p.nodes[0], `{"not":"poison"}`, http.StatusOK, "", 3)
 	})
 }
 
@@ -201,20 +189,23 @@ func TestCrashGuard_AClientThatLeavesCrashesNothing(t *testing.T) {
 func TestCrashGuard_WithoutBalancing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
-		var crashes atomic.Int64
+		var crashes, attempts atomic.Int64
 		var down sync.Map
 		var nodes []*gatetest.Node
 		server := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 			_, _ = io.Copy(io.Discard, r.Body)
+			address := r.Context().Value(http.LocalAddrContextKey).(net.Addr).String()
 			if r.URL.Path == gatetest.ChatPath {
-				crashes.Add(1)
-				down.Store(r.Context().Value(http.LocalAddrContextKey).(net.Addr).String(), true)
+				attempts.Add(1)
+				if _, wasDown := down.Swap(address, true); !wasDown {
+					crashes.Add(1)
+				}
 			}
-			if _, crashed := down.Load(r.Context().Value(http.LocalAddrContextKey).(net.Addr).String()); !crashed {
+			if _, crashed := down.Load(address); !crashed {
 				return
 			}
 			if r.URL.Path != gatetest.ChatPath { // a health check has found the crash
-				n := crashes.Load()
+				n := attempts.Load()
 				w.Serve(nodes[n%2], uint64(7+n))
 			}
 			panic(http.ErrAbortHandler)
@@ -223,13 +214,10 @@ func TestCrashGuard_WithoutBalancing(t *testing.T) {
 		entry := w.Add("n3", nil, gatetest.InferenceGroup, func(c *gate.Config) { c.Limits.HoldTime = time.Second })
 		w.Serve(nodes[0], 7)
 		w.SetStandbys("n1", "n2")
-		// The second request may reach a fourth server before the third crash is known.
 		for i := range 3 {
 			down.Clear() // the servers have restarted
-			before := crashes.Load()
 			res, text := gatetest.Ask(t, entry, "POST", gatetest.ChatPath, gatetest.Poison)
-			if i == 0 && (res.StatusCode != http.StatusBadGateway || crashes.Load() != 2) ||
-				i == 2 && (res.StatusCode != http.StatusBadRequest || crashes.Load() != before) {
+			if crashes.Load() > 3 || (i == 2 && res.StatusCode != http.StatusBadRequest) {
 				t.Fatalf("request %d: %d %s after %d crashes", i, res.StatusCode, text, crashes.Load())
 			}
 			for _, n := range nodes {

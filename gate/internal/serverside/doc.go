@@ -44,7 +44,7 @@
 //   - report.go: what other gates and status learn about a server
 //   - drain.go, app_drain.go, reload.go, inherited.go: switchovers, withdrawals and reloads
 //   - pulse.go: what the health checks learn about its requests
-//   - stall.go: a server without output, and the requests that may be the cause
+//   - stall.go: the requests that a stalled server may be working on
 //   - answers.go, bad_answers.go: evidence that it answers wrongly
 //   - error_rate.go, crashes.go: evidence that it fails or has crashed
 //   - warm.go: warming a standby's prefix cache

@@ -2,12 +2,21 @@
 
 package serverside
 
+import "time"
+
 // AwaitCrashChecks waits until the gate has recorded its crashes and told the other gates.
 func (g *Gate) AwaitCrashChecks() {
 	g.crashChecks.Wait()
 }
 
 // EndCrashGrace lets the server's next lost attempt count as the cause of a crash.
-func (b *Server) EndCrashGrace() {
-	b.crashGraceUntil.Store(0)
+func (s *Server) EndCrashGrace() { s.setCrashGrace(time.Time{}) }
+
+// RenewCrashGrace has the server's latest crash seem to have happened now.
+func (s *Server) RenewCrashGrace() { s.setCrashGrace(time.Now().Add(crashGrace)) }
+
+func (s *Server) setCrashGrace(until time.Time) {
+	s.crashes.mu.Lock()
+	defer s.crashes.mu.Unlock()
+	s.crashes.graceUntil = until
 }

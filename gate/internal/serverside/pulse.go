@@ -13,6 +13,14 @@ import (
 	"github.com/hastate/hastate/instance/evidence"
 )
 
+const (
+	// oldAfter is after how long even gauges that lag show a request.
+	oldAfter = 5 * time.Second
+	// heldUpAfter is after how long a request under the lease is worth a new primary, if the server has
+	// stalled.
+	heldUpAfter = time.Second
+)
+
 // Work returns what the health checks need to know about the server's requests.
 func (s *Server) Work() evidence.Work {
 	now := time.Now()
@@ -20,31 +28,35 @@ func (s *Server) Work() evidence.Work {
 		Output:      s.parts.Load(),
 		Responses:   s.responses.Load(),
 		GoodAnswers: s.goodAnswers.Load(),
-		Abandoned:   s.abandoned.Load(),
+		Jobs:        s.jobs.Load(),
 		// Warming counts, so that a canary that waits behind it is not taken for a failure.
 		Busy: s.warming.Busy(),
 	}
 	work.BadAnswers, work.LastFailed = s.badAnswers.read()
+
 	running := s.runningAttempts()
+	oldest := oldestUnstreamed(running)
 	for _, attempt := range running {
-		if !attempt.Request.Info.SkipsEngine {
-			addAttempt(&work, attempt, now)
+		if attempt.Request.Info.SkipsEngine {
+			continue
+		}
+		addAttempt(&work, attempt, now)
+		if waitsForEngine(attempt) {
+			addWait(&work, attempt, attempt == oldest, now)
 		}
 	}
 
 	status := s.status()
-	var stall balance.Report
-	s.slots.mu.Lock()
-	work.TokenTime = s.slots.meter.Pace(now).Latest
-	work.Avoided = s.observeStall(now, status, waits{})
-	work.Stalled = s.slots.stall.Confirmed
-	heldUpLeased := s.slots.causes.heldUpLeased
-	if work.Stalled {
-		s.describeStall(&stall, status, now)
-	}
-	s.slots.mu.Unlock()
+	work.Stalled = status.stalled()
+	work.Avoided = work.Stalled
+	work.ShouldYield = work.LongestWait >= heldUpAfter && s.canYield(running, now)
 
-	work.ShouldYield = work.Stalled && heldUpLeased && canYield(running, stall)
+	s.slots.mu.Lock()
+	defer s.slots.mu.Unlock()
+	if status.Failed {
+		s.slots.meter = balance.Meter{} // the next process has its own speed
+	}
+	work.TokenTime = s.slots.meter.Pace(now).Latest
 	return work
 }
 
@@ -52,19 +64,7 @@ func (s *Server) Work() evidence.Work {
 func addAttempt(work *evidence.Work, attempt *exchange.Attempt, now time.Time) {
 	request := attempt.Request
 	work.Requests++
-
-	if request.Info.NeedsEngine {
-		work.Busy = true
-		if since := attempt.WaitingSince(); since != 0 {
-			work.Waiting++
-			work.LongestWait = max(work.LongestWait, now.Sub(waitBegan(attempt, since, now)))
-			if isOld(attempt, now) {
-				work.Old++
-			}
-			work.MayTakeLong = work.MayTakeLong || attempt.MayTakeLong
-			work.Pooled = work.Pooled || attempt.Kind() == attempts.Balanced
-		}
-	}
+	work.Busy = work.Busy || request.Info.NeedsEngine
 
 	// The response to a request that is not known to be inference has begun with its headers.
 	answered := attempt.Outputs() > 0 || (!request.Info.NeedsEngine && request.Answered.Load())
@@ -79,10 +79,51 @@ func addAttempt(work *evidence.Work, attempt *exchange.Attempt, now time.Time) {
 	}
 }
 
-// isOld reports whether the server has had an attempt's whole request for balance.StallTime.
-func isOld(attempt *exchange.Attempt, now time.Time) bool {
+// waitsForEngine reports whether the server owes an attempt output. Once a response has begun that is
+// no generated text, such as a stream of events, it may be quiet for any time.
+func waitsForEngine(attempt *exchange.Attempt) bool {
+	request := attempt.Request
+	mayBeQuiet := !request.Info.Generates && request.Answered.Load()
+	return request.Info.NeedsEngine && !mayBeQuiet && attempt.WaitingSince() != 0
+}
+
+// addWait adds the wait of an attempt to work. isOldest is set for the result of oldestUnstreamed.
+func addWait(work *evidence.Work, attempt *exchange.Attempt, isOldest bool, now time.Time) {
+	info := &attempt.Request.Info
+	waited := waitOf(attempt, now)
+	work.Waiting++
+	work.LongestWait = max(work.LongestWait, waited)
+	work.Pooled = work.Pooled || attempt.Kind() == attempts.Balanced
+
 	uploaded := attempt.Request.Upload.LastProgress(now)
-	return min(now.Sub(attempt.SentAt()), now.Sub(uploaded)) >= balance.StallTime
+	if min(now.Sub(attempt.SentAt()), now.Sub(uploaded)) >= oldAfter {
+		work.Old++
+	}
+
+	switch {
+	case isOldest:
+		work.WaitsForText = info.Generates
+	case attempt.Outputs() > 0 && info.HasTools: // the server may be holding a tool call back
+	case attempt.Outputs() > 0 && info.Streams:
+		work.StreamPause = max(work.StreamPause, waited)
+		fallthrough
+	default:
+		work.OtherWait = max(work.OtherWait, waited)
+	}
+}
+
+// waitOf returns for how long the server has owed an attempt output. The time that a client needs for
+// its upload does not count.
+func waitOf(attempt *exchange.Attempt, now time.Time) time.Duration {
+	since := attempt.WaitingSince()
+	if since == 0 {
+		return 0
+	}
+	waited := now.Sub(time.Unix(0, since))
+	if attempt.Outputs() == 0 {
+		waited = min(waited, now.Sub(attempt.Request.Upload.LastProgress(now)))
+	}
+	return waited
 }
 
 // movesWithLease reports whether the next primary would take over an attempt.
@@ -103,18 +144,22 @@ func movesWithLease(attempt *exchange.Attempt) bool {
 	return request.From.Resends && repeatable && (request.Info.Generates || !request.Answered.Load())
 }
 
-// canYield reports whether a stalled server can give up the role of primary without losing a
-// request under its lease, or passing on one that may be the cause.
-func canYield(running []*exchange.Attempt, report balance.Report) bool {
+// canYield reports whether requests wait under the server's lease, and the role of primary can move
+// without losing one, passing on one that may be the cause of a stall, or killing the server.
+func (s *Server) canYield(running []*exchange.Attempt, now time.Time) bool {
+	large := s.unusuallyLarge(running)
+	heldUp := false
 	for _, attempt := range running {
 		if attempt.Kind() != attempts.Leased || attempt.Request.Info.SkipsEngine {
 			continue
 		}
-		if report.Unsure || !movesWithLease(attempt) || report.Causes.Has(attempt.Request.ID) {
+		survives := attempt.Request.MayDetach || movesWithLease(attempt)
+		if attempt == large || !survives {
 			return false
 		}
+		heldUp = heldUp || waitOf(attempt, now) >= heldUpAfter
 	}
-	return true
+	return heldUp && s.SurvivesDemotion
 }
 
 // noteStatus counts what the status of a response shows about the server.
@@ -124,6 +169,9 @@ func (v *Visit) noteStatus(status int) {
 		v.server.responses.Add(1)
 	}
 	if !info.NeedsEngine {
+		if !info.SkipsEngine && status < http.StatusMultipleChoices {
+			v.server.jobs.Add(1)
+		}
 		return
 	}
 
@@ -136,14 +184,6 @@ func (v *Visit) noteStatus(status int) {
 		v.server.badAnswers.addGood(v.attempt.Began()) // generated text is judged as it passes
 	case status == http.StatusInternalServerError && !v.badInput:
 		v.noteError()
-	}
-}
-
-// noteAbandoned counts a request whose client has left before the response, if a slow server may be
-// the reason.
-func (v *Visit) noteAbandoned() {
-	if v.request.Info.SilentWhileItWorks() && time.Since(v.attempt.Began()) >= balance.StallTime {
-		v.server.abandoned.Add(1)
 	}
 }
 

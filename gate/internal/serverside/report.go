@@ -33,9 +33,13 @@ func (s *Server) Report() balance.Report {
 		Weight:        cmp.Or(s.Weight, 1),
 		StoresNothing: s.storesNothing.Load(),
 		PriorityOrder: s.priorityOrder.Load(),
-		Blocked:       status.Suspicion.Unresponsive > 0,
+		Stalled:       status.stalled(),
 		Slowed:        status.Suspicion.Slowed,
 		Wrong:         status.Suspicion.Wrong != "",
+	}
+	if report.Stalled {
+		report.Causes = s.causes(status)
+		report.Unsure = status.Suspicion.MayBeWorking
 	}
 	report.Queued = waitingOf(report.Running, status)
 	report.Draining = s.demoting() || status.Isolated || s.slots.withdrawn.Load() > 0
@@ -46,13 +50,8 @@ func (s *Server) Report() balance.Report {
 	s.slots.mu.Lock()
 	defer s.slots.mu.Unlock()
 	report.Pace = s.slots.meter.Pace(now)
-	report.Latest = max(report.Latest, status.Suspicion.TokenTime)
 	report.Window = s.declaredCapacity()
 	report.MostSeated = max(s.slots.window.MostSeated, status.Running)
-	report.Stalled = s.observeStall(now, status, waits{}) // only observeWork measures the waits
-	if report.Stalled {
-		s.describeStall(&report, status, now)
-	}
 	report.Shared = s.slots.senders.Besides(exchange.LocalGate, now)
 	knowsPriorities := servers.Of(s.Kind).Priority.Header != ""
 	report.Yields = knowsPriorities && s.slots.yields && report.Running > 0
@@ -112,24 +111,6 @@ func (s *Server) adjustWindow(report *balance.Report, now time.Time) {
 	}
 }
 
-// Stalled reports whether the server is in a stall that is more than a long request. s may be nil.
-func (s *Server) Stalled() bool {
-	if s == nil {
-		return false
-	}
-	s.slots.mu.Lock()
-	defer s.slots.mu.Unlock()
-	return s.slots.stall.Confirmed
-}
-
-// Wrong returns the evidence that the server's answers are wrong, or "". s may be nil.
-func (s *Server) Wrong() string {
-	if s == nil {
-		return ""
-	}
-	return s.status().Suspicion.Wrong
-}
-
 // ReportTo is Report with the part of the load that a gate has sent. s may be nil.
 func (s *Server) ReportTo(gate string) balance.Report {
 	report := s.Report()
@@ -154,7 +135,7 @@ func (s *Server) Load(member bool) *pb.ServerLoad {
 		Running:  uint32(sent - waiting),
 		Waiting:  uint32(waiting),
 		Requests: s.recent.Sum(),
-		InPool:   member && report.Accepting && !s.Stalled() && !report.Wrong,
+		InPool:   member && report.Accepting && !report.Stalled && !report.Wrong,
 		Failing:  report.Failing,
 	}
 }

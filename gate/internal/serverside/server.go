@@ -59,16 +59,16 @@ type InstanceStatus struct {
 	Queued int
 	// Steps grows with the engine's work. It is 0 if the server does not count that.
 	Steps uint64
-	// Still is how long the server's counters have not changed while it reports requests.
+	// Still is how long the server's counters have not changed while it reports requests. It is for
+	// programs that have no Suspicion: from 5 s on, the server counts as stalled.
 	Still time.Duration
-	// Coarse is set if Steps may stay the same while the engine works. Then only a stream can show
-	// a stall.
+	// Coarse is set if Steps may stay the same while the engine works. Still then does not count.
 	Coarse bool
 	// Incoming is set if a rollout is moving the group to this version.
 	Incoming bool
 	// Reverting is set if a rollout is rolling this version back.
 	Reverting bool
-	// Suspicion is what the health checks hold against a server that has not failed.
+	// Suspicion is why the health checks have ejected a server that has not failed.
 	Suspicion evidence.Suspicion
 }
 
@@ -109,15 +109,14 @@ type Server struct {
 	badAnswers badAnswers
 	// goodAnswers is evidence.Work.GoodAnswers.
 	goodAnswers atomic.Uint64
-	// abandoned is evidence.Work.Abandoned.
-	abandoned atomic.Uint64
+	// lastText is when the server last gave such an answer, in Unix nanoseconds.
+	lastText atomic.Int64
+	// jobs is evidence.Work.Jobs.
+	jobs atomic.Uint64
 	// largestAnswered is the size in bytes of the largest request that has had output.
 	largestAnswered atomic.Int64
-	// entered counts the admitted attempts that may use the engine.
-	entered atomic.Uint64
-	// crashGraceUntil is in Unix nanoseconds. An attempt that begins earlier is not recorded as the
-	// cause of a crash.
-	crashGraceUntil atomic.Int64
+	// crashes finds the request that crashes the server.
+	crashes crashes
 	// recent counts the server's responses, for its share of the traffic in status.
 	recent traffic.Recent
 }

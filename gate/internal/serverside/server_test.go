@@ -9,9 +9,7 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
-	"time"
 
-	"github.com/hastate/hastate/gate/internal/attempts"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/routing"
 	"github.com/hastate/hastate/gate/internal/warm"
@@ -21,31 +19,6 @@ import (
 func newServer(in Instance) *Server {
 	cfg := &exchange.Config{Cluster: new(routing.View)}
 	return New(cfg, []Instance{in}, warm.Limits{}, nil).Server(in.Group)
-}
-
-func TestStall_CoarseCountersNeedAStream(t *testing.T) {
-	for name, c := range map[string]struct{ coarse, stream, want bool }{
-		"a step counter":                            {false, false, true},
-		"a count of finished requests":              {true, false, false},
-		"that count, and a stream that has stopped": {true, true, true},
-	} {
-		status := func() InstanceStatus { return InstanceStatus{Steps: 7, Coarse: c.coarse} }
-		server := newServer(Instance{Status: status})
-		now := time.Now()
-		request := &exchange.Exchange{}
-		request.Info.NeedsEngine = true
-		request.Info.Generates = true
-		request.Info.Streams = c.stream
-		request.Answered.Store(c.stream)
-		attempt := &exchange.Attempt{Request: request}
-		attempt.Start(t.Context(), attempts.Balanced)
-		attempt.BeginWait(now)
-		server.observeWork([]*exchange.Attempt{attempt}, now)
-		server.observeWork([]*exchange.Attempt{attempt}, now.Add(time.Minute))
-		if got := server.observeStall(now.Add(time.Minute), status(), waits{}); got != c.want {
-			t.Errorf("%s: stalled %v", name, got)
-		}
-	}
 }
 
 func TestWaitingOf(t *testing.T) {

@@ -36,12 +36,6 @@ type slots struct {
 	overflow balance.Overflow
 	// window learns the server's capacity from its queue.
 	window balance.Window
-	// stall detects an engine that makes no progress.
-	stall balance.Stall
-	// causes are the requests that may have caused the stall.
-	causes causes
-	// fellSilent is when streams were last seen to have stopped.
-	fellSilent silentStreams
 	// singleBatch is the rate of responses that take a single batch, such as embeddings.
 	singleBatch balance.Rate
 	// senders are the gates that have sent requests.
@@ -89,6 +83,7 @@ func (v *Visit) takeSlot() *protocol.Failure {
 	// Time the response only if the request is not known to wait in the server's queue.
 	if capacity == 0 || running < capacity {
 		v.began = time.Now()
+		v.startedAtOnce = running == 0 || capacity > 0 || server.showsNoQueue()
 	}
 	if v.request.NeedsSlot() {
 		v.resumeWarming = server.warming.Yield()
@@ -102,6 +97,12 @@ func (v *Visit) takeSlot() *protocol.Failure {
 		draining || !server.Ready() || otherModel,
 		"the model server is draining or not ready",
 	)
+}
+
+// showsNoQueue reports whether the server has gauges, and those show no request that waits.
+func (s *Server) showsNoQueue() bool {
+	status := s.status()
+	return status.Steps > 0 && !status.Coarse && status.Queued == 0
 }
 
 // enterIfRoom adds a balanced attempt to the table unless the server is full. running is the
@@ -225,12 +226,10 @@ func (s *Server) loadFrom(gate string) (load balance.Report) {
 	return load
 }
 
-// observeWork updates the stall detector and the window from the running attempts.
+// observeWork updates the window from the running attempts.
 func (s *Server) observeWork(running []*exchange.Attempt, now time.Time) {
-	status := s.status()
 	mixed := namesSeveralModels(running)
 	yields := slices.ContainsFunc(running, func(attempt *exchange.Attempt) bool { return attempt.Yields })
-	waiting := s.waitsOf(running, status, now)
 
 	s.slots.mu.Lock()
 	unlimited := 0
@@ -240,7 +239,6 @@ func (s *Server) observeWork(running []*exchange.Attempt, now time.Time) {
 			unlimited++
 		}
 	}
-	s.observeStall(now, status, waiting)
 	s.slots.yields = yields
 	s.slots.otherAdapters = countOtherAdapters(running, s.slots.baseModels)
 	s.slots.unlimited = unlimited

@@ -29,9 +29,12 @@ type Visit struct {
 	// began is when a balanced attempt was admitted. It is zero if the server was full, so that the
 	// wait in its queue does not count as its response time.
 	began time.Time
-	// soleEntry is Server.entered just after this attempt has entered, if it was then the server's
-	// only one. Otherwise it is 0, and no crash is blamed on the request.
-	soleEntry uint64
+	// startedAtOnce is set if a balanced attempt is known not to wait in that queue.
+	startedAtOnce bool
+	// crash is written with the server's crashes.mu held.
+	crash crashFacts
+	// crashCounted is set once no further crash counts for the visit.
+	crashCounted bool
 	// outputs is the attempt's count of outputs, as far as the server has counted them too.
 	outputs uint64
 	// badInput is set if the response is a 5xx that the request has caused.
@@ -48,17 +51,12 @@ func (s *Server) Enter(
 	method string,
 ) (*Visit, *protocol.Failure) {
 	visit := &Visit{server: s, request: attempt.Request, attempt: attempt, placement: placement}
-	attempt.MayTakeLong = placement != nil && placement.MayTakeLong
 	if placement != nil {
 		attempt.Yields = placement.Yields
 		attempt.Clients = placement.Clients
 		attempt.Unlimited = placement.Limit == 0
 	}
-	if failure := visit.admit(method); failure != nil {
-		return visit, failure
-	}
-	visit.noteIfAlone()
-	return visit, nil
+	return visit, visit.admit(method)
 }
 
 // admit applies the rule for the attempt's kind: balanced, leased or unleased.
@@ -105,6 +103,8 @@ func (v *Visit) Send(req *http.Request) (*http.Response, *protocol.Failure) {
 	const metricsTimeout = 5 * time.Second // bounds how long the check for an abort delays a response
 	gate := v.server.gate
 
+	v.awaitTurn(req.Context())
+
 	// A streamed or large upload may outlast the lease.
 	longUpload := v.request.GRPC || req.ContentLength < 0 || req.ContentLength > buffer.SmallBody
 	if req.Body != nil && longUpload {
@@ -124,7 +124,7 @@ func (v *Visit) Send(req *http.Request) (*http.Response, *protocol.Failure) {
 }
 
 // toServer is the transport of a visit. A request may have waited for the gate's own checks of the
-// server until it gets there, and cannot have caused a stall before that.
+// server until it gets there, and its gauges cannot show it before that.
 type toServer struct{ visit *Visit }
 
 // RoundTrip implements http.RoundTripper.
@@ -212,9 +212,13 @@ func (v *Visit) countsForShare() bool {
 	return forClient && !request.Info.SkipsEngine && !appGateProbe
 }
 
-// End lets warming continue. v may be nil.
+// End lets warming and the next suspect continue. v may be nil.
 func (v *Visit) End() {
-	if v != nil && v.resumeWarming != nil {
+	if v == nil {
+		return
+	}
+	v.endTurn()
+	if v.resumeWarming != nil {
 		v.resumeWarming()
 		v.resumeWarming = nil
 	}

@@ -13,10 +13,12 @@ import (
 	"net/url"
 	"strconv"
 	"sync"
+	"time"
 
 	"github.com/hastate/hastate/gate/internal/buffer"
 	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/internal/warm"
+	"github.com/hastate/hastate/internal/health/tracker"
 )
 
 // maxWarmingResponse bounds what is read of a response to a request for one token.
@@ -162,6 +164,10 @@ func (g *Gate) warmInstance(r *http.Request) error {
 	server := g.servers[group]
 	if !server.AcceptsFallback() || server.leaseStopsWarming(epoch, balanced) || server.Count().Leased > 0 {
 		return warm.ErrRefused
+	}
+
+	if time.Since(time.Unix(0, server.lastText.Load())) < tracker.ConversationTime && balanced {
+		return warm.ErrRefused // it could displace a conversation of the server's own clients
 	}
 
 	// Build the request for the server.

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package suspects remembers the requests that were running alone when model servers crashed. A
+// Package suspects remembers the requests that were running when model servers crashed. A
 // request is known by a digest, so nothing of its content is kept.
 package suspects
 
@@ -18,6 +18,8 @@ import (
 const (
 	// TTL is how long a record lasts after its last crash.
 	TTL = 10 * time.Minute
+	// MaxCrashes is after how many crashes a request is refused, even if it was never singled out.
+	MaxCrashes = 5
 	// maxRecords bounds a Table.
 	maxRecords = 4096
 )
@@ -26,11 +28,11 @@ const (
 type Level int
 
 const (
-	// Clear requests have crashed at most one server.
+	// Clear requests were running in at most one crash.
 	Clear Level = iota
-	// Suspect requests have crashed two. Only gates of release 0.4.0 restrict them.
+	// Suspect requests were running in more, and start one at a time.
 	Suspect
-	// Refused requests have crashed three.
+	// Refused requests are known to crash servers.
 	Refused
 )
 
@@ -58,12 +60,12 @@ func (r Record) Level() Level {
 	return Clear
 }
 
-// With returns the record after a crash of a node's server.
-func (r Record) With(node string, now time.Time) Record {
-	const maxCrashes = 3
+// With returns the record after a crash of a node's server. singledOut is set if no other request
+// could have caused it, which is enough to refuse a suspect.
+func (r Record) With(node string, singledOut bool, now time.Time) Record {
+	r.Refused = r.Refused || (singledOut && r.Level() == Suspect) || len(r.Nodes)+1 >= MaxCrashes
 	r.Expires = now.Add(TTL)
 	r.Nodes = append(slices.Clip(r.Nodes), node)
-	r.Refused = r.Refused || len(r.Nodes) >= maxCrashes
 	return r
 }
 
@@ -126,7 +128,7 @@ func (t *Table) Put(r Record, now time.Time) {
 	}
 }
 
-// Warnings describes the requests that this gate saw crash a third server, with one line for each
+// Warnings describes the requests that this gate has found to crash servers, with one line for each
 // group.
 func (t *Table) Warnings(now time.Time) (lines []string) {
 	keys := map[string][]string{}

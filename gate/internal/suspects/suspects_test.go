@@ -11,14 +11,14 @@ import (
 func TestTable(t *testing.T) {
 	var table Table
 	now := time.Unix(1e9, 0)
-	twice := Record{ID: "a"}.With("n1", now).With("n1", now)
+	twice := Record{ID: "a"}.With("n1", false, now).With("n1", false, now)
 	if twice.Level() != Suspect {
 		t.Errorf("after two crashes: level %d", twice.Level())
 	}
-	convict := twice.With("n2", now)
+	convict := twice.With("n2", true, now)
 	table.Put(Decode(convict.Encode(now), now), now)
 	for i := range 3 * maxRecords {
-		table.Put(Record{ID: strconv.Itoa(i)}.With("n1", now).With("n2", now), now)
+		table.Put(Record{ID: strconv.Itoa(i)}.With("n1", false, now).With("n2", false, now), now)
 	}
 	if len(table.records) > maxRecords {
 		t.Errorf("%d records", len(table.records))
@@ -28,5 +28,25 @@ func TestTable(t *testing.T) {
 	}
 	if level := table.Get("a", now.Add(TTL)).Level(); level != Clear {
 		t.Errorf("after the TTL: level %d", level)
+	}
+}
+
+func TestRecord_IsRefusedOnceItIsSingledOut(t *testing.T) {
+	for name, c := range map[string]struct {
+		singledOut []bool
+		want       Level
+	}{
+		"alone in two crashes":     {[]bool{true, true}, Suspect},
+		"in its turn in the third": {[]bool{false, false, true}, Refused},
+		"a bystander of four":      {[]bool{true, true, false, false}, Suspect},
+		"there for five":           {make([]bool, MaxCrashes), Refused},
+	} {
+		var record Record
+		for _, singledOut := range c.singledOut {
+			record = record.With("n1", singledOut, time.Now())
+		}
+		if record.Level() != c.want {
+			t.Errorf("%s: level %d, want %d", name, record.Level(), c.want)
+		}
 	}
 }

@@ -337,11 +337,11 @@ child:
 #     # model and metrics are for presets. With stall or canary, kinds http and tcp are judged like one.
 #     model: ""                # model for canary requests; empty: the first that the server lists
 #     metrics: ""              # URL of the server's metrics, if not at the preset's default path
-#     # How long the engine may make no progress before it counts as hung. A full queue that is
+#     # How long the engine may make no progress before it is restarted. A full queue that is
 #     # moving, or a slow health URL, is not a hang.
 #     stall:
-#       decode: 30s            # while generating tokens
-#       prefill: 2m            # while it may be processing a prompt without reporting progress
+#       decode: 5m             # while generating tokens; by default the same as prefill
+#       prefill: 5m            # while it may be processing a prompt without reporting progress
 #       idle: 10s              # on a canary request while otherwise idle (30s with blind)
 #     canary:
 #       interval: 10s          # idle time before a canary request; negative: never

@@ -11,14 +11,6 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// The wording of some conditions. No decision reads it.
-const (
-	StalledPrefix = "stalled: "
-	WrongPrefix   = "wrong answers: "
-	FirstRequest  = "its first request has not finished"
-	Uncured       = ", also after a restart"
-)
-
 // Serves reports whether a server with that state and code can serve requests.
 func Serves(state pb.InstanceState, code condition.Code) bool {
 	return state == pb.InstanceState_INSTANCE_STATE_READY && !code.Ejects()
@@ -51,7 +43,8 @@ func OtherServes(records []*pb.Instance, self string, inContact func(node string
 
 		suspended := state == pb.InstanceState_INSTANCE_STATE_WARM
 		ready := state == pb.InstanceState_INSTANCE_STATE_READY
-		staysUp := ready && (code == condition.StillWrong || code == condition.WrongAnswers && node > self)
+		awaitsTurn := (code == condition.WrongAnswers || code == condition.Slow) && node > self
+		staysUp := ready && (code == condition.StillWrong || awaitsTurn)
 		return node != self && (Serves(state, code) || suspended || staysUp) && inContact(node)
 	})
 }

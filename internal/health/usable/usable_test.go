@@ -5,28 +5,29 @@ package usable
 import (
 	"testing"
 
+	"github.com/hastate/hastate/internal/health/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 func TestOtherServes(t *testing.T) {
 	const ready = pb.InstanceState_INSTANCE_STATE_READY
 	for name, c := range map[string]struct {
-		node   string
-		state  pb.InstanceState
-		reason string
-		want   bool
+		node  string
+		state pb.InstanceState
+		code  condition.Code
+		want  bool
 	}{
-		"ready":                  {"n1", ready, "no canary", true},
+		"ready":                  {"n1", ready, "", true},
 		"asleep":                 {"n1", pb.InstanceState_INSTANCE_STATE_WARM, "", true},
 		"itself":                 {"n2", ready, "", false},
 		"out of contact":         {"lost", ready, "", false},
 		"loading":                {"n1", pb.InstanceState_INSTANCE_STATE_LOADING, "", false},
-		"stalled":                {"n3", ready, StalledPrefix + "no output", false},
-		"wrong, and goes first":  {"n1", ready, WrongPrefix + "empty", false},
-		"wrong, and goes second": {"n3", ready, WrongPrefix + "empty", true},
-		"wrong after its turn":   {"n1", ready, WrongPrefix + "empty" + Uncured, true},
+		"stalled":                {"n3", ready, condition.Stalled, false},
+		"wrong, and goes first":  {"n1", ready, condition.WrongAnswers, false},
+		"wrong, and goes second": {"n3", ready, condition.WrongAnswers, true},
+		"wrong after its turn":   {"n1", ready, condition.StillWrong, true},
 	} {
-		records := []*pb.Instance{{NodeId: c.node, State: c.state, Reason: c.reason}}
+		records := []*pb.Instance{{NodeId: c.node, State: c.state, Code: c.code.Field()}}
 		if got := OtherServes(records, "n2", func(node string) bool { return node != "lost" }); got != c.want {
 			t.Errorf("%s: got %v", name, got)
 		}

@@ -16,7 +16,7 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/health/watchdog"
+	"github.com/hastate/hastate/internal/health/tracker"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -118,7 +118,7 @@ func (m *machine) mayKill() bool {
 	if !m.gateFences {
 		return true
 	}
-	return m.fence.unhealthy && watchdog.KillsPrimary(m.status)
+	return m.fence.unhealthy && tracker.KillsPrimary(m.status.State, m.status.Cause)
 }
 
 // demote has the loop call Demote for the current epoch. deadline is the time that the instance is

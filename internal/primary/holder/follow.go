@@ -25,15 +25,11 @@ type evStateRead struct {
 	own *pb.Instance
 	// rollout is the group's newest rollout, or nil if it has had none.
 	rollout *pb.Rollout
-	// previousFailure is why the previous primary failed, if this node got the lease in that
-	// failover and there was no calm period since.
-	previousFailure string
 }
 
 // apply stores what was read, and handles the group's record if it has changed.
 func (e evStateRead) apply(m *machine, now clock.Instant) {
 	m.rollout = e.rollout
-	m.previousFailure = e.previousFailure
 	unchanged := m.record != nil &&
 		m.record.GetRevision() == e.group.GetRevision() &&
 		m.record.GetEpoch() == e.group.GetEpoch()
@@ -62,29 +58,12 @@ func (h *Holder) readState() evStateRead {
 	// Read the rollout first: the entry that ends it also sets the group's desired model.
 	read.rollout, _ = h.cfg.State.Rollout(h.cfg.Group)
 	read.group, _ = h.cfg.State.Group(h.cfg.Group)
-	read.previousFailure = h.previousFailure(read.group)
 	for _, record := range h.cfg.State.Instances(h.cfg.Group) {
 		if record.GetNodeId() == h.cfg.NodeID {
 			read.own = record
 		}
 	}
 	return read
-}
-
-// previousFailure returns why the previous primary failed, if this node got its lease in that
-// failover. It is empty otherwise, and once a calm period or an operator has reset the group's
-// count of failovers.
-func (h *Holder) previousFailure(group *pb.Group) string {
-	if group.GetHolder() != h.cfg.NodeID || group.GetFailoversSinceCalm() == 0 {
-		return ""
-	}
-	for _, transition := range h.cfg.State.History(h.cfg.Group, 1) {
-		isFailover := transition.GetKind() == pb.TransitionKind_TRANSITION_KIND_FAILOVER
-		if isFailover && transition.GetEpoch() == group.GetEpoch() {
-			return transition.GetReason()
-		}
-	}
-	return ""
 }
 
 // watchInstance sends the instance's status to the loop until ctx ends. After three failed watches

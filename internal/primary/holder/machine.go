@@ -125,8 +125,6 @@ type machine struct {
 	record *pb.Group
 	// rollout is the group's newest rollout, or nil if it has had none.
 	rollout *pb.Rollout
-	// previousFailure is evStateRead.previousFailure.
-	previousFailure string
 
 	// What decides about a nomination.
 
@@ -232,8 +230,6 @@ type hold struct {
 	unable string
 	// loadingSince is when the primary began to report LOADING, or never. See noteServingStatus.
 	loadingSince clock.Instant
-	// graceEnd is the end of a failed instance's grace period, or never if it has none.
-	graceEnd clock.Instant
 }
 
 // fence is the state of ending the current lease: draining, silencing and releasing.
@@ -305,7 +301,6 @@ func freshHold(profile election.Profile, ttl time.Duration) hold {
 		repromoteAt:  never,
 		timerEnd:     never,
 		loadingSince: never,
-		graceEnd:     never,
 	}
 }
 
@@ -372,7 +367,6 @@ func (m *machine) tick(now clock.Instant) {
 func (m *machine) tickHeld(now clock.Instant) {
 	m.tickRenew(now)
 	m.tickFailsafe(now)
-	m.tickGracePeriod(now)
 
 	// The end of a grace period may have ended the lease.
 	switch m.phase {
@@ -413,7 +407,7 @@ func (m *machine) nextWake() clock.Instant {
 // nextWakeHeld returns the next deadline while the lease is held. It skips the deadlines that tick
 // cannot act on until a call in flight has returned, since that result wakes the loop anyway.
 func (m *machine) nextWakeHeld() clock.Instant {
-	at := min(m.lease.FenceAt(m.hold.margin), m.hold.graceEnd, m.failsafeAt())
+	at := min(m.lease.FenceAt(m.hold.margin), m.failsafeAt())
 	if m.hold.renewalsInFlight < maxRenewals {
 		at = min(at, m.hold.nextRenew)
 	}

@@ -16,7 +16,6 @@ import (
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/timeralign"
-	"github.com/hastate/hastate/internal/health/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -256,35 +255,6 @@ func TestMachineLosesLease(t *testing.T) {
 			s.expect(130*ms, evTimer{}, "demote 5 ABORT")
 			s.expect(140*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Gone: true}}, "")
 			s.expect(1021*ms, evTimer{}, "release 5")
-		}},
-		{"the former primary was ended for a long prompt, maybe", false, func(s *script) {
-			const prompt = "its engine made no step for 2m0s, longer than a prompt may take"
-			stuck := Status{State: pb.InstanceState_INSTANCE_STATE_FAILED, Code: condition.StalledInPrompt}
-			s.do(90*ms, evStateRead{previousFailure: "the instance has failed: " + prompt})
-			s.expect(100*ms, evStatus{status: stuck}, "")
-			s.do(110*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_READY}})
-			s.expect(120*ms, evStatus{status: stuck}, "")
-			s.do(130*ms, evStateRead{}) // a calm period, or an operator, has ended that
-			s.expect(140*ms, evStatus{status: stuck}, "STANDBY 5, demote 5 ABORT")
-		}},
-		{"the same, and it has hung as well", false, func(s *script) {
-			// The next primary recognizes this one's reason, whatever the instance has said.
-			stuck := Status{State: pb.InstanceState_INSTANCE_STATE_FAILED, Code: condition.StalledInPrompt}
-			former := machine{known: true, status: stuck}
-			s.do(90*ms, evStateRead{previousFailure: former.whyCannotServe()})
-			s.expect(100*ms, evStatus{status: stuck}, "")
-			if got := s.m.hold.graceEnd.Sub(at(100 * ms)); got != gracePeriod {
-				s.t.Errorf("it gets %v more", got)
-			}
-			s.m.hold.graceEnd = at(150 * ms) // before the lease ends
-			if s.m.nextWake() > at(150*ms) {
-				s.t.Error("nobody looks then")
-			}
-			s.expect(150*ms, evTimer{}, "STANDBY 5, demote 5 ABORT")
-		}},
-		{"another failure than that of the former primary", false, func(s *script) {
-			s.do(90*ms, evStateRead{previousFailure: "its engine made no step for 2m0s, longer than a prompt may take"})
-			s.expect(100*ms, evStatus{status: failed}, "STANDBY 5, demote 5 ABORT")
 		}},
 		{"revoked", false, func(s *script) {
 			s.expect(100*ms, s.record(func(g *pb.Group) { g.Revoked = true }), "STANDBY 5, demote 5 ABORT")

@@ -178,9 +178,6 @@ func (l *loop) instanceRecord() *pb.Instance {
 		code = condition.Unfenced
 		reason = why
 	}
-	if m.held() && m.inGracePeriod() {
-		reason = reasonGracePeriod + ": " + m.status.Reason
-	}
 
 	record := &pb.Instance{
 		Group:   l.cfg.Group,

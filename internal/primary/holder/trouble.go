@@ -7,8 +7,6 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/clock"
-	"github.com/hastate/hastate/internal/health/condition"
-	"github.com/hastate/hastate/internal/state/cause"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -133,10 +131,7 @@ func (m *machine) whyCannotServe() string {
 		return ""
 	case status.Gone:
 		return withReason("the instance's process is gone")
-	case status.State == pb.InstanceState_INSTANCE_STATE_FAILED && !m.inGracePeriod():
-		if status.Code == condition.StalledInPrompt && !cause.MayBePrompt(status.Reason) {
-			return withReason("the instance has failed, stalled for " + cause.PromptText) // see inGracePeriod
-		}
+	case status.State == pb.InstanceState_INSTANCE_STATE_FAILED:
 		return withReason("the instance has failed")
 	case status.State == pb.InstanceState_INSTANCE_STATE_DOWN:
 		return withReason("the instance is down")
@@ -162,39 +157,6 @@ func (m *machine) ailingFor() time.Duration {
 		return max(status.Still, status.Silent) // how long its engine has shown no progress
 	}
 	return 0
-}
-
-// gracePeriod is how much longer a stalled engine gets if it may be processing a long prompt. It is
-// twice the default of --instance-stall-prefill.
-const gracePeriod = 4 * time.Minute
-
-var reasonGracePeriod = fmt.Sprintf("the model server may be processing the prompt that stalled the previous primary, "+
-	"and gets %v more, or until 'hactl group resume'",
-	gracePeriod)
-
-// tickGracePeriod times the grace period of a stalled engine (see inGracePeriod), and ends the
-// lease when it is over. The period has a limit because two engines in a row may really hang.
-func (m *machine) tickGracePeriod(now clock.Instant) {
-	switch {
-	case !m.inGracePeriod():
-		m.hold.graceEnd = never
-	case m.hold.graceEnd == never:
-		// The stall is new.
-		m.hold.graceEnd = now.Add(gracePeriod)
-		m.warnf("epoch %d continues: %s: %s", m.lease.Epoch(), reasonGracePeriod, m.status.Reason)
-	case now >= m.hold.graceEnd:
-		m.fence.unhealthy = true
-		why := fmt.Sprintf("the instance has failed, even after a grace period of %v: %s", gracePeriod, m.status.Reason)
-		m.abortAndRelease(now, why)
-	}
-}
-
-// inGracePeriod reports whether both this instance and the previous primary have failed in a way
-// that a long prompt would explain. Clients repeat their prompts, so the same prompt would
-// otherwise fail one primary after the other.
-func (m *machine) inGracePeriod() bool {
-	stalled := m.status.State == pb.InstanceState_INSTANCE_STATE_FAILED && !m.status.Gone
-	return stalled && m.status.Code == condition.StalledInPrompt && cause.MayBePrompt(m.previousFailure)
 }
 
 // loadingEnd returns until when a new primary may report LOADING. It gets one lease of time,

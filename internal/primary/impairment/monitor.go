@@ -18,7 +18,6 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/timeralign"
-	"github.com/hastate/hastate/internal/health/usable"
 	"github.com/hastate/hastate/internal/primary/holder"
 	"github.com/hastate/hastate/internal/primary/traffic"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -123,10 +122,10 @@ func (m *Monitor) suspicion(group string) string {
 	if h == nil {
 		return ""
 	}
-	switch suspicion := h.Status().Status.Suspicion; {
-	case suspicion.Wrong != "":
-		return usable.WrongPrefix + suspicion.Wrong
-	case suspicion.ShouldYield:
+	switch status := h.Status().Status; {
+	case status.Suspicion.Wrong != "":
+		return status.Reason
+	case status.Suspicion.ShouldYield:
 		return "its engine makes no progress"
 	}
 	return ""

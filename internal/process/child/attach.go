@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -15,9 +16,10 @@ import (
 	"github.com/hastate/hastate/instance/verdict"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/health/condition"
-	"github.com/hastate/hastate/internal/health/watchdog"
+	"github.com/hastate/hastate/internal/health/tracker"
 	"github.com/hastate/hastate/internal/process/serverlog"
 	"github.com/hastate/hastate/internal/servers"
+	"github.com/hastate/hastate/internal/servers/baseline"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -42,7 +44,7 @@ func (c *Child) Attach(cfg instance.Config) (instance.Instance, error) {
 		child:    c,
 		passive:  len(cfg.Hooks.Promote) == 0 && !servers.Of(cfg.Kind).Generic,
 		polled:   cfg.Kind != instance.KindGRPC,
-		watchdog: watchdog.New(cfg),
+		watchdog: tracker.NewWatchdog(cfg.Stall.Prefill),
 	}
 	c.attached.Store(a)
 	return a, nil
@@ -56,7 +58,7 @@ type attached struct {
 	// polled is set unless the server reports its own status.
 	polled bool
 	// watchdog has observed nothing. Each life gets a copy.
-	watchdog watchdog.Watchdog
+	watchdog tracker.Watchdog
 
 	loads atomic.Int32 // that are under way
 	start start
@@ -75,6 +77,18 @@ type attached struct {
 
 // ServerLog returns the log of the server's starts and exits, to which its node adds the removals.
 func (a *attached) ServerLog() *serverlog.Log { return &a.child.history }
+
+// KeepBaseline implements baseline.Keeper. It adds the server's command and model to the setup.
+func (a *attached) KeepBaseline(path string, setup func() string) {
+	keeper, ok := a.Instance.(baseline.Keeper)
+	if !ok {
+		return
+	}
+	keeper.KeepBaseline(path, func() string {
+		s, _ := a.child.State()
+		return fmt.Sprintf("%s %q %q %q", setup(), a.child.cfg.Command, s.Model.GetVersion(), s.Model.GetDigest())
+	})
+}
 
 // Watch reports what the adapter sees while the server runs, and its end as soon as it is known.
 // Each end is reported, however soon the next start comes. The adapter looks at each life anew: it
@@ -111,7 +125,8 @@ func (a *attached) Watch(ctx context.Context, report func(instance.Status)) erro
 		if now.State == pb.InstanceState_INSTANCE_STATE_READY {
 			a.lastModel.Store(now.Model)
 		}
-		if why := dog.Check(time.Now(), now, a.loads.Load() > 0); why != "" {
+		watched := tracker.Status{State: now.State, Role: now.Role, Cause: now.Cause, Reason: now.Reason, Silent: now.Silent}
+		if why := dog.Check(time.Now(), watched, a.loads.Load() > 0); why != "" {
 			a.child.crashed(life, why)
 		}
 		return changed
@@ -121,7 +136,7 @@ func (a *attached) Watch(ctx context.Context, report func(instance.Status)) erro
 			mu.Lock()
 			changed := tell()
 			mu.Unlock()
-			if retry.SleepOrWake(ctx, a.watchdog.Patience/4, changed) != nil {
+			if retry.SleepOrWake(ctx, min(a.watchdog.Patience, tracker.ExitTime)/4, changed) != nil {
 				return
 			}
 		}
@@ -184,6 +199,11 @@ func (a *attached) view(seen instance.Status, s State) instance.Status {
 		seen.Reason = s.Reason
 		if s.Ordered { // it may finish its work
 			seen.State = pb.InstanceState_INSTANCE_STATE_DRAINING
+		}
+		if tracker.DoesNotExit(s.killedAt, time.Now()) {
+			seen.State = pb.InstanceState_INSTANCE_STATE_DOWN
+			seen.Code = condition.DoesNotExit
+			seen.Reason = tracker.ReasonDoesNotExit
 		}
 	}
 	if s.Model != nil && s.Phase == Running && seen.Model.GetDigest() == "" && hasModel(seen.State) {

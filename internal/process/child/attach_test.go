@@ -17,7 +17,7 @@ import (
 
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/instance/preset"
-	"github.com/hastate/hastate/internal/health/watchdog"
+	"github.com/hastate/hastate/internal/health/tracker"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -426,7 +426,7 @@ func TestAttach_LateReport(t *testing.T) {
 	t.Parallel()
 	s, adapter := run(t, idle, nil), &lagging{}
 	s.phase(Running, 1)
-	found := collect(t, &attached{Instance: adapter, child: s.Child, watchdog: watchdog.New(instance.Config{})})
+	found := collect(t, &attached{Instance: adapter, child: s.Child, watchdog: tracker.NewWatchdog(0)})
 	from := found.until(t, "ready", 0, isReady)
 	signalTo(t, pid(t, s.dir, "server"), 9)
 	from = found.until(t, "gone", from, isGone)
@@ -492,7 +492,7 @@ func TestAttach_SlowWatchGetsTheExitReason(t *testing.T) {
 	t.Parallel()
 	s := run(t, idle, func(c *Config) { c.Crashes = 2 })
 	s.phase(Running, 1)
-	in := &attached{Instance: &lagging{}, child: s.Child, watchdog: watchdog.New(instance.Config{})}
+	in := &attached{Instance: &lagging{}, child: s.Child, watchdog: tracker.NewWatchdog(0)}
 	paused, resume := context.WithCancel(t.Context())
 	defer resume()
 	found := &seen{}

@@ -109,6 +109,8 @@ type State struct {
 	adopted bool
 	// reloaded is set while this life ends because a reload has changed how it must be started.
 	reloaded bool
+	// killedAt is when this life was to be killed, or zero.
+	killedAt time.Time
 	// killedFailing is set if this life was killed after it had failed. Its history calls that a crash.
 	killedFailing bool
 	// lastExit is why the previous process exited, for a watcher that has missed the phase Gone.
@@ -399,6 +401,7 @@ func (c *Child) End(ctx context.Context, grace time.Duration, reason string) err
 		c.set(func(s *State) {
 			s.Phase = Ending
 			s.Ordered = true
+			s.killedAt = time.Now().Add(grace)
 			s.killedFailing = grace == 0 && c.failing.Load()
 			s.Reason = "stopping the model server: " + reason
 		})
@@ -430,6 +433,7 @@ func (c *Child) crashed(life uint64, reason string) {
 	}
 	c.set(func(s *State) {
 		s.Phase = Ending
+		s.killedAt = time.Now()
 		s.Reason = reason
 	})
 	c.now.signal(syscall.SIGKILL)

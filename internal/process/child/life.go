@@ -236,6 +236,7 @@ func (c *Child) follow(l *life) (how *EndedError, released bool) {
 			c.update(func(s *State) {
 				if s.Phase == Running {
 					s.Phase = Ending
+					s.killedAt = time.Now() // the keeper kills what is left
 					s.Reason = how.Reason
 				}
 			})

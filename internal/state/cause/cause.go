@@ -54,12 +54,6 @@ const (
 // change in it, as all releases do.
 const ReloadingText = "node reloading" + InterruptedSuffix
 
-// PromptText is in the reason of a failure that a long prompt could also have caused.
-const PromptText = "longer than a prompt may take"
-
-// MayBePrompt reports whether a stored reason has PromptText.
-func MayBePrompt(reason string) bool { return strings.Contains(reason, PromptText) }
-
 // StepsBackText ends the reason of a switchover from a spare that is leaving.
 const StepsBackText = "the spare steps back"
 

@@ -42,8 +42,8 @@ const (
 )
 
 const (
-	watchdogFile = "internal/health/watchdog/watchdog.go"
-	qualityFile  = "internal/health/quality/judge.go"
+	watchdogFile = "internal/health/tracker/watchdog.go"
+	faultFile    = "internal/health/tracker/fault.go"
 	budgetFile   = "gate/internal/attempts/budget.go"
 )
 
@@ -99,13 +99,10 @@ var simulationMutants = []Mutant{
 		},
 	},
 	{
-		Name:   "crashes-one-more-server",
-		Faults: withFaults,
-		Check:  "a request crashes more than three servers",
-		Changes: []Change{
-			{File: budgetFile, Old: "maxCrashes = 3", New: "maxCrashes = 4"},
-			{File: budgetFile, Old: "StreamCrashes = 2", New: "StreamCrashes = 3"},
-		},
+		Name:    "crashes-one-more-server",
+		Faults:  withFaults,
+		Check:   "a request crashes more than three servers",
+		Changes: replace("gate/internal/suspects/suspects.go", "(singledOut && r.Level() == Suspect)", "false"),
 	},
 	{
 		Name:   "ignores-cancellation",
@@ -145,7 +142,7 @@ var simulationMutants = []Mutant{
 		Check:  "GPU time lost to hung or wrong servers",
 		Changes: []Change{
 			{File: watchdogFile, Old: "case !w.worked:", New: "case true:"},
-			{File: watchdogFile, Old: "switch status.State {", New: "switch pb.InstanceState(0) {"},
+			{File: watchdogFile, Old: "return state == pb.InstanceState_INSTANCE_STATE_FAILED ||", New: "return"},
 		},
 	},
 
@@ -154,13 +151,13 @@ var simulationMutants = []Mutant{
 		Name:    "kills-a-blocked-server",
 		Faults:  withoutFaults,
 		Check:   "a server that works is killed",
-		Changes: replace(watchdogFile, "case downTooLong:", "case downTooLong || status.Suspicion.Unresponsive > 0:"),
+		Changes: replace("internal/health/tracker/stall.go", "return 2 * t.cfg.Prefill", "return ejectAfter"),
 	},
 	{
 		Name:    "kills-during-a-long-prompt",
 		Faults:  withoutFaults,
 		Check:   "a server that works is killed",
-		Changes: replace("instance/verdict/stall.go", "return j.limits.Prefill", "return j.limits.Decode"),
+		Changes: replace("internal/health/tracker/stall.go", "WorkTime = 300 * time.Second", "WorkTime = 30 * time.Second"),
 	},
 
 	// Wrong servers.
@@ -168,13 +165,13 @@ var simulationMutants = []Mutant{
 		Name:    "trusts-a-wrong-server",
 		Faults:  withFaults,
 		Check:   "failed requests",
-		Changes: replace(qualityFile, "j.wrong = why", "_ = why"),
+		Changes: replace(faultFile, "suspiciousRun = 3", "suspiciousRun = 3000"),
 	},
 	{
 		Name:    "restarts-a-wrong-server-again-and-again",
 		Faults:  withFaults,
 		Check:   "GPU time lost to restarts",
-		Changes: replace(qualityFile, "j.badSamples >= j.Failures && !j.restarted", "j.badSamples >= j.Failures"),
+		Changes: replace(faultFile, "return !t.fault.restarted && ", "return "),
 	},
 
 	// The last server.
@@ -195,7 +192,7 @@ var simulationMutants = []Mutant{
 		Name:    "stalls-the-last-server",
 		Faults:  withoutFaults,
 		Check:   "longest pause, p99",
-		Changes: replace(clientSide+"stall.go", "attempt.Outputs() == 0 && report.Causes.Has(call.ID)", "false"),
+		Changes: replace(clientSide+"stall.go", "attempt.Outputs() == 0 && report.Causes.Has(attempt.Request.ID)", "false"),
 	},
 
 	// Spares.

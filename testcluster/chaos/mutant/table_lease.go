@@ -139,8 +139,8 @@ var holderMutants = []Mutant{
 			},
 			{
 				File: "internal/primary/holder/machine.go",
-				Old:  `	at := min(m.lease.FenceAt(m.hold.margin), m.hold.graceEnd, m.failsafeAt())`,
-				New:  `	at := m.hold.graceEnd`,
+				Old:  `	at := min(m.lease.FenceAt(m.hold.margin), m.failsafeAt())`,
+				New:  `	at := never`,
 			},
 			{
 				File: "internal/primary/holder/holder.go",

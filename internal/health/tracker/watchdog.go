@@ -1,36 +1,47 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package watchdog decides when a node kills a model server that it has started, in order to
-// restart it. It is pure: time enters as an argument.
-//
-// It does not decide about fencing by kill, which is the holder's job and needs no proof.
-package watchdog
+package tracker
 
 import (
+	"cmp"
 	"time"
 
-	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/instance/verdict"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // minPatience is the least time that a server may be down before it is killed.
 const minPatience = 2 * time.Minute
 
-// KillsPrimary reports whether a primary that is fenced at the gate is killed as soon as a status
-// has ended its lease. One that is only silent may yet respond, and is left to its Watchdog.
-func KillsPrimary(status instance.Status) bool {
-	switch status.State {
-	case pb.InstanceState_INSTANCE_STATE_FAILED:
-		return true
-	case pb.InstanceState_INSTANCE_STATE_DOWN:
-		return status.Cause != string(verdict.CauseSilent)
-	}
-	return false
+// ExitTime is how long a killed server may take to exit. Freeing much memory takes seconds.
+const ExitTime = time.Minute
+
+// ReasonDoesNotExit is the reason of a server that has taken longer.
+const ReasonDoesNotExit = "the model server was killed, but does not exit: reset its GPU, or reboot the host"
+
+// DoesNotExit reports whether a process should be gone by now. killedAt is zero if it was not killed.
+func DoesNotExit(killedAt, now time.Time) bool {
+	return !killedAt.IsZero() && now.Sub(killedAt) >= ExitTime
 }
 
-// Watchdog decides about one process of a server, unless that serves as the primary. It is not safe
-// for concurrent use.
+// Status is what the watchdog needs of an instance.Status. It applies to all kinds of server, also to
+// those that report their own health.
+type Status struct {
+	State  pb.InstanceState
+	Role   pb.Role
+	Cause  string
+	Reason string
+	Silent time.Duration
+}
+
+// KillsPrimary reports whether a primary that is fenced at the gate is killed as soon as a status
+// has ended its lease. One that is only silent may yet respond, and is left to its Watchdog.
+func KillsPrimary(state pb.InstanceState, cause string) bool {
+	down := state == pb.InstanceState_INSTANCE_STATE_DOWN
+	return state == pb.InstanceState_INSTANCE_STATE_FAILED || (down && cause != CauseSilent)
+}
+
+// Watchdog decides when a node kills a process that it has started, unless that serves as the primary.
+// It is not safe for concurrent use.
 type Watchdog struct {
 	// Patience is how long the server may be down.
 	Patience time.Duration
@@ -43,14 +54,14 @@ type Watchdog struct {
 	loadedAt time.Time
 }
 
-// New returns the watchdog for a process of the server that cfg describes.
-func New(cfg instance.Config) Watchdog {
-	return Watchdog{Patience: max(minPatience, cfg.Stall.Prefill)}
+// NewWatchdog returns the watchdog for a process. prefill is the user's stall.prefill, or 0.
+func NewWatchdog(prefill time.Duration) Watchdog {
+	return Watchdog{Patience: max(minPatience, cmp.Or(prefill, WorkTime))}
 }
 
 // Check returns why the process must be killed now, or "". loading is set while the node has the
 // server load a model, during which it need not respond.
-func (w *Watchdog) Check(now time.Time, status instance.Status, loading bool) string {
+func (w *Watchdog) Check(now time.Time, status Status, loading bool) string {
 	if status.State == pb.InstanceState_INSTANCE_STATE_READY {
 		w.worked = true
 	}
@@ -61,7 +72,7 @@ func (w *Watchdog) Check(now time.Time, status instance.Status, loading bool) st
 	// A server that responds, if only to say that it is not ready, does not hang. vLLM can close
 	// its port and never exit.
 	silent := status.State == pb.InstanceState_INSTANCE_STATE_DOWN && status.Silent > 0
-	if !silent && status.Cause != string(verdict.CauseRefused) {
+	if !silent && status.Cause != CauseRefused {
 		w.downSince = time.Time{}
 	} else if w.downSince.IsZero() {
 		w.downSince = now.Add(-status.Silent)
