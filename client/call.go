@@ -130,7 +130,7 @@ func (c *Client) gaveUp(ctx context.Context, attempts int, last, err error) erro
 	if last == nil || !ended(err) {
 		last = err
 	}
-	cause := context.Cause(ctx)
+	cause := c.withExpiry(context.Cause(ctx))
 	if c.leaderless.Load() && passing(last) && !errors.Is(last, hastate.ErrOutcomeUnknown) {
 		return fmt.Errorf("%w (gave up after %d attempts: %w)", &hastate.NotLeaderError{}, attempts, cause)
 	}

@@ -49,6 +49,8 @@ func (t TLS) read() (*tls.Config, error) {
 		if err != nil {
 			return nil, fmt.Errorf("load %s and %s: %w", t.Cert, t.Key, err)
 		}
+		// GODEBUG can keep Leaf from being set. LoadX509KeyPair has parsed it without an error.
+		pair.Leaf, _ = x509.ParseCertificate(pair.Certificate[0])
 		config.Certificates = []tls.Certificate{pair}
 	}
 	return config, nil
@@ -86,10 +88,20 @@ func (f *fileCredentials) ClientHandshake(
 	authority string,
 	conn net.Conn,
 ) (net.Conn, credentials.AuthInfo, error) {
+	config := f.current()
+	secure, info, err := credentials.NewTLS(config).ClientHandshake(ctx, authority, conn)
+	if err != nil || len(config.Certificates) == 0 {
+		return secure, info, err
+	}
+	return f.closeWhenRenewed(secure, config.Certificates[0].Leaf), info, nil
+}
+
+// current reads the files again, and returns lastGood.
+func (f *fileCredentials) current() *tls.Config {
 	if config, err := f.files.read(); err == nil {
 		f.lastGood.Store(config)
 	}
-	return credentials.NewTLS(f.lastGood.Load()).ClientHandshake(ctx, authority, conn)
+	return f.lastGood.Load()
 }
 
 func (f *fileCredentials) Clone() credentials.TransportCredentials { return f }

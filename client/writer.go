@@ -145,6 +145,7 @@ func (w *writer) lastError() error {
 // notSent is the error of an operation that was certainly not applied when its time was
 // over. cause is why that is.
 func (c *Client) notSent(cause, last error) error {
+	cause = c.withExpiry(cause)
 	if c.leaderless.Load() && !errors.Is(last, hastate.ErrNoLeader) {
 		return fmt.Errorf("not done: %w (%w)", &hastate.NotLeaderError{}, cause)
 	}
@@ -198,7 +199,8 @@ func (w *writer) giveUp(it *item, cause error) {
 	}
 	err := w.c.notSent(cause, w.last)
 	if it.maybe {
-		err = fmt.Errorf("%w: %w", &hastate.OutcomeUnknownError{Reason: "timed out waiting for a response"}, cause)
+		unknown := &hastate.OutcomeUnknownError{Reason: "timed out waiting for a response"}
+		err = fmt.Errorf("%w: %w", unknown, w.c.withExpiry(cause))
 	}
 	w.finish(it, outcome{err: err})
 	w.poke()

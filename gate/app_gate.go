@@ -36,6 +36,9 @@ type AppConfig struct {
 	AccessLog bool
 	// Traffic receives the outcomes of requests. It may be nil.
 	Traffic *traffic.Meter
+	// Certificate's Expired returns an error while the members reject the gate because its certificate
+	// has expired. Clients then get that error at once. It may be nil.
+	Certificate interface{ Expired() error }
 }
 
 // AppGate is a gate beside an application. It is no member, and routes by the tables that Follow
@@ -167,6 +170,11 @@ func (a *AppGate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	a.requests.Add(1)
 	defer a.requests.Add(-1)
 
+	if failure := a.expiryFailure(); failure != nil {
+		allowOrigin(w.Header(), r)
+		writeFailure(w, r, &request{Exchange: &exchange.Exchange{GRPC: isGRPC(r)}}, failure)
+		return
+	}
 	if !a.awaitReady(r.Context()) {
 		writeFailure(w, r, &request{Exchange: new(exchange.Exchange)}, &protocol.Failure{
 			Status: http.StatusServiceUnavailable,
@@ -180,6 +188,23 @@ func (a *AppGate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	next := a.current.Load().serve(w, r, handover{})
 	for next != nil {
 		next = a.current.Load().serve(w, next.request, *next)
+	}
+}
+
+// expiryFailure returns nil unless AppConfig.Certificate has expired.
+func (a *AppGate) expiryFailure() *protocol.Failure {
+	if a.cfg.Certificate == nil {
+		return nil
+	}
+	err := a.cfg.Certificate.Expired()
+	if err == nil {
+		return nil
+	}
+	return &protocol.Failure{
+		Status: http.StatusServiceUnavailable,
+		Final:  true,
+		Code:   "certificate_expired",
+		Reason: "the application gate cannot reach its cluster: " + err.Error() + ": renew its bundle",
 	}
 }
 

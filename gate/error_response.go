@@ -3,6 +3,7 @@
 package gate
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -47,6 +48,10 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 		return
 	}
 
+	// An application gate's certificate may have expired while the request was waiting.
+	if g.cfg.app != nil && failure.Status == http.StatusServiceUnavailable && !failure.Started {
+		failure = cmp.Or(g.cfg.app.expiryFailure(), failure)
+	}
 	call.failure = failure
 
 	// A client that waits for 100 Continue need not send its body anymore.

@@ -46,6 +46,7 @@ func (h holders) Drains() *pb.DrainsResponse {
 		BackupsConfigured: map[string]bool{h.n.cfg.NodeID: h.n.cfg.Backup.To != ""},
 		Warnings:          h.n.backups.Warnings(),
 	}
+	all.Warnings = append(all.Warnings, h.n.certificateWarnings()...)
 	all.Uptimes = h.n.uptimes()
 	all.ProblemStarts = h.n.trend.ProblemStarts()
 	all.FleetRevision = h.n.cfg.FleetRevision

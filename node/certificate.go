@@ -5,6 +5,7 @@ package node
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc/credentials"
@@ -12,6 +13,7 @@ import (
 	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/security/tlscert"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // CertificateFiles are files in PEM format.
@@ -75,6 +77,20 @@ func (c Config) mutualCertificate() *tlscert.Certificate {
 func (n *Node) reloader() *tlscert.Reloader {
 	return tlscert.NewReloader(n.cfg.certificates(), n.discovery.CertificateChanged, n.log)
 }
+
+// certificateWarnings names this node's certificates that expire soon, until they are problems.
+func (n *Node) certificateWarnings() (warnings []string) {
+	const advice = "renew it, which needs no restart; in a fleet, 'hactl apply' does that"
+	for _, c := range n.cfg.certificates() {
+		if warning := c.Warning(time.Now()); warning != "" {
+			warnings = append(warnings, n.cfg.NodeID+": "+warning+": "+advice)
+		}
+	}
+	return slices.Compact(warnings) // the gate may have the same file
+}
+
+// clientCertificates returns those that clients have presented to this node.
+func (n *Node) clientCertificates() []*pb.ClientCertificate { return n.grpcServer.ClientCertificates() }
 
 // revocationProblems has one if this node's own certificate is revoked.
 func (n *Node) revocationProblems() []problem.Problem {

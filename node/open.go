@@ -193,6 +193,8 @@ func (n *Node) openServices() error {
 		ServerEvents:  n.serverEvents,
 		ClientIdle:    fsm.ClientIdle,
 		Logger:        n.log,
+
+		ClientCertificates: n.clientCertificates,
 	})
 	if err != nil {
 		return err

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/security/expiry"
 )
 
 // abortDelay is how long a response may still block on its client after the lease has ended.
@@ -102,6 +103,9 @@ func writeError(w http.ResponseWriter, err error) {
 		w.Header().Set("Retry-After", "1")
 	case http.StatusInternalServerError:
 		text = http.StatusText(status) // the program's own errors are not for its clients
+	}
+	if expired, ok := errors.AsType[*expiry.Error](err); ok {
+		text = "this server cannot reach its cluster: " + expired.Error()
 	}
 	http.Error(w, text, status)
 }

@@ -205,6 +205,7 @@ func (o *appGateOptions) run(ctx context.Context, stderr io.Writer) error {
 			return usageError{err}
 		}
 		cfg.Credentials = cert.Mutual()
+		cfg.Certificate = cert.MutualLeaf
 		// It ends with ctx.
 		reloading.Go(func() { _ = tlscert.NewReloader([]*tlscert.Certificate{cert}, func() {}, cfg.Logger).Run(ctx) })
 	}

@@ -199,10 +199,16 @@ groups:
           summary: "{{ $labels.instance }} of {{ $labels.hastate_cluster }} was suspended or starved of CPU."
           runbook_url: https://github.com/hastate/hastate/blob/main/docs/monitoring.md#hosts
       - alert: HastateCertificateExpiring
-        expr: hastate_certificate_expires_seconds - time() < 7 * 86400
+        expr: hastate_certificate_expiring == 1 or hastate_certificate_expires_seconds - time() < 7 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.file }} at {{ $labels.instance }} in {{ $labels.hastate_cluster }}, or its CA, expires within a week."
+          summary: "{{ $labels.file }} at {{ $labels.instance }} in {{ $labels.hastate_cluster }}, or its CA, expires within 30 days."
+          runbook_url: https://github.com/hastate/hastate/blob/main/docs/monitoring.md#hosts
+      - alert: HastateClientCertificateExpiring
+        expr: max by (hastate_cluster, name, role) (hastate_client_certificate_expiring) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate {{ $labels.name }} of a client of {{ $labels.hastate_cluster }} expires within 30 days, or has expired."
           runbook_url: https://github.com/hastate/hastate/blob/main/docs/monitoring.md#hosts
       # The limit suits hourly backups.
       - alert: HastateBackupStale

@@ -290,6 +290,12 @@ tests:
       - {series: 'hastate_standstills_total{hastate_cluster="a", instance="a1"}', values: 0x10 1x10}
       - {series: 'hastate_certificate_expires_seconds{hastate_cluster="a", instance="a1", file="soon"}', values: 500000x20}
       - {series: 'hastate_certificate_expires_seconds{hastate_cluster="a", instance="a1", file="later"}', values: 700000x20}
+      - {series: 'hastate_certificate_expiring{hastate_cluster="a", instance="a1", file="soon"}', values: 1x20}
+      - {series: 'hastate_certificate_expiring{hastate_cluster="a", instance="a1", file="later"}', values: 0x20}
+      - {series: 'hastate_certificate_expiring{hastate_cluster="a", instance="a1", file="month"}', values: 1x20}
+      - {series: 'hastate_client_certificate_expiring{hastate_cluster="a", instance="a1", name="gate", role="gate"}', values: 1x20}
+      - {series: 'hastate_client_certificate_expiring{hastate_cluster="a", instance="a2", name="gate", role="gate"}', values: 0x20}
+      - {series: 'hastate_client_certificate_expiring{hastate_cluster="a", instance="a1", name="notes", role="app"}', values: 0x20}
     promql_expr_test:
       - expr: *firing
         eval_time: 10m
@@ -299,6 +305,8 @@ tests:
           - {labels: '{alertname="HastateSlowDisk", hastate_cluster="a", instance="a4"}', value: 1}
           - {labels: '{alertname="HastateProcessPaused", hastate_cluster="a", instance="a1"}', value: 1}
           - {labels: '{alertname="HastateCertificateExpiring", hastate_cluster="a", instance="a1", file="soon"}', value: 1}
+          - {labels: '{alertname="HastateCertificateExpiring", hastate_cluster="a", instance="a1", file="month"}', value: 1}
+          - {labels: '{alertname="HastateClientCertificateExpiring", hastate_cluster="a", name="gate", role="gate"}', value: 1}
   - name: the leader lacks the backup settings; cluster b takes no backups
     interval: 30s
     input_series:

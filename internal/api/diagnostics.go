@@ -31,6 +31,9 @@ func (c *Config) completeDiagnostics() {
 	if c.AppGates == nil {
 		c.AppGates = func() []*pb.AppGateStatus { return nil }
 	}
+	if c.ClientCertificates == nil {
+		c.ClientCertificates = func() []*pb.ClientCertificate { return nil }
+	}
 	if c.Outages == nil {
 		c.Outages = func(*pb.Group, []*pb.Transition, pb.ReadLevel) (map[uint64]*pb.Outage, []*pb.Outage) {
 			return nil, nil

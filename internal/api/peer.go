@@ -118,6 +118,7 @@ func (x *peerServer) Drains(ctx context.Context, req *pb.DrainsRequest) (*pb.Dra
 	all.Traffic = x.s.cfg.Traffic()
 	all.Members = linkView(x.s.cfg.NodeID, x.s.cfg.Membership.Members())
 	all.AppGates = x.s.cfg.AppGates()
+	all.ClientCertificates = x.s.cfg.ClientCertificates()
 	return all, nil
 }
 

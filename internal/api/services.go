@@ -81,6 +81,8 @@ type Config struct {
 	Traffic func() *pb.GateTraffic
 	// AppGates returns the application gates that report to this node; nil: there are none.
 	AppGates func() []*pb.AppGateStatus
+	// ClientCertificates returns those that clients have presented to this node; nil: there are none.
+	ClientCertificates func() []*pb.ClientCertificate
 	// Outages returns the outages that transitions of a group ended, by number, and the others;
 	// nil: none are known.
 	Outages func(g *pb.Group, history []*pb.Transition, level pb.ReadLevel) (map[uint64]*pb.Outage, []*pb.Outage)

@@ -43,9 +43,8 @@ func (s *Services) addTraffic(res *pb.StatusResponse, there surroundings) {
 	}
 }
 
-// addAppGates lists each application gate once, and warns of certificates that expire soon.
+// addAppGates lists each application gate once.
 func (s *Services) addAppGates(res *pb.StatusResponse, there surroundings) {
-	const expiresSoon = 14 * 24 * time.Hour
 	all := s.cfg.AppGates()
 	for _, response := range there.responses {
 		all = append(all, response.GetAppGates()...)
@@ -61,17 +60,6 @@ func (s *Services) addAppGates(res *pb.StatusResponse, there surroundings) {
 		return cmp.Or(identity(a, b), cmp.Compare(a.GetReportedAgoMs(), b.GetReportedAgoMs()))
 	})
 	res.AppGates = slices.CompactFunc(all, func(a, b *pb.AppGateStatus) bool { return identity(a, b) == 0 })
-	warned := map[string]bool{"": true}
-	for _, g := range res.GetAppGates() {
-		expires := time.UnixMilli(g.GetCertificateExpiresUnixMs())
-		if !warned[g.GetCertificateId()] && time.Until(expires) < expiresSoon {
-			warned[g.GetCertificateId()] = true
-			res.Warnings = append(res.Warnings, fmt.Sprintf("the certificate of application gate %q expires on %s: %s",
-				g.GetName(), expires.UTC().Format(time.DateOnly), adviceIn(res,
-					"issue a new one with the role gate, and replace its files",
-					"run 'hactl apply', and copy app-gate to its host again")))
-		}
-	}
 }
 
 // leaseLosses warns of leases that were lost recently, or is empty. One failover from a dead host

@@ -3,6 +3,7 @@ import asyncio
 import gzip
 import json
 import random
+import socket
 import uuid
 from base64 import b64decode
 from concurrent.futures import ThreadPoolExecutor
@@ -135,6 +136,22 @@ def test_batch_is_atomic(sessions):
     with pytest.raises(hastate.LimitExceeded, match="--session-value-bytes"):
         sessions.commit(hastate.Batch().delete(id).put("large", bytes(70_000)))
     assert (sessions.get(id).value, sessions.get(str(id)).ttl) == (b"ab", 86_400)
+
+
+def test_expired_certificate_is_named(tmp_path):
+    hactl("cert", "init", "--dir", tmp_path)
+    hactl("cert", "issue", "app", "--role", "app", "--valid-for", "1s", "--dir", tmp_path)
+    tls = hastate.TLS(tmp_path / "ca.pem", tmp_path / "app.pem", tmp_path / "app.key")
+
+    def read():
+        with pytest.raises(hastate.Unavailable) as failure:
+            client.sessions("group").get("a", timeout=0.1)
+        assert "app.pem expired on 20" in str(failure.value)
+        return True
+
+    silent = socket.create_server(("127.0.0.1", 0))
+    with silent, hastate.Client(f"127.0.0.1:{silent.getsockname()[1]}", tls=tls) as client:
+        wait_for(read, AssertionError)
 
 
 def test_renewed_certificate(tmp_path):

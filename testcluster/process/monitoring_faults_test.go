@@ -50,6 +50,7 @@ var alertFaults = []struct {
 
 	// Operations
 	{"expiring certificate", (*watchedFleet).installExpiringCertificate, []string{"CertificateExpiring"}},
+	{"expiring gate", (*watchedFleet).shortenGateCertificate, []string{"ClientCertificateExpiring"}},
 	{"no cluster label", (*watchedFleet).dropClusterLabel, []string{"ClusterLabelMissing"}},
 	{"backup store lost", (*watchedFleet).loseBackupStore, []string{"BackupStale", "StatusProblem"}},
 	{
@@ -183,6 +184,20 @@ func (f *watchedFleet) installExpiringCertificate() {
 		ValidFor: 6 * 24 * time.Hour,
 		Replace:  true,
 		OutDir:   filepath.Join(f.dir, host),
+	})
+	if err != nil {
+		f.t.Fatal(err)
+	}
+}
+
+// shortenGateCertificate gives the application gate a certificate that is in the last quarter of its life.
+func (f *watchedFleet) shortenGateCertificate() {
+	_, err := pki.Issue(f.dir, pki.Request{
+		Name:     "gate",
+		Role:     auth.Gate,
+		ValidFor: time.Minute,
+		Replace:  true,
+		OutDir:   filepath.Join(f.dir, "app-gate"),
 	})
 	if err != nil {
 		f.t.Fatal(err)

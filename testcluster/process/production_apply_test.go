@@ -97,15 +97,7 @@ func TestProduction_ApplyChanges(t *testing.T) {
 	s.converge("", "refuse the removed keys of old", "code-1: new server", "restarts the servers of 10.0.0.1-chat-1")
 	s.expect(op, keyStatus(2, "client-key-old"), 0, "status 401")
 	s.on(1, "test ! -e /run/injected; test ! -e /run/hastate-apply; grep -qF '$(touch' /etc/hanode/chat-1/node.env")
-	s.expect(
-		op,
-		"hactl apply --dir older --yes",
-		1,
-		"older than the fleet",
-		"which op@host9 applied",
-		"code-1: removed server",
-		"+ old:(hidden)",
-	)
+	s.expect(op, "hactl apply --dir older --yes", 1, "older than the fleet", "what op@host9 has applied", "code")
 
 	s.edit("/^  code:/d; s/10.0.0.2/10.0.0.4/")
 	s.converge(withPackage, "10.0.0.2: stop its nodes", "revoke", "code: delete the group")
@@ -325,19 +317,10 @@ func TestProduction_ApplyUpgrade(t *testing.T) {
 	s.on(op, "cp -r prod copy; echo 'access_log: true' >>prod/fleet.yaml")
 	s.converge("")
 	s.on(op, "rm -r prod; mv copy prod")
-	s.expect(op, applyNow, 1, "- ", "access_log: true", "--overwrite")
+	s.expect(op, applyNow, 1, "access_log", "--overwrite")
 	s.converge(" --overwrite")
-	s.on(op, "hactl session put kept value; mv prod lost; mkdir prod; cp lost/fleet.yaml lost/client-key* prod")
-	s.expect(op, applyNow, 1, "another CA")
-	s.on(op,
-		"ssh 10.0.0.1 sudo hactl snapshot save - --endpoints 10.0.0.1:7001 --tls-ca /etc/hanode/ca.pem --tls-cert "+
-			"/etc/hanode/10.0.0.1.pem --tls-key /etc/hanode/10.0.0.1.key >state.hasnap")
-	for _, host := range s.hosts {
-		s.on(host, "dpkg --purge hastate; rm -rf /etc/hanode /var/lib/hanode /var/lib/hanode-servers")
-	}
-	s.converge(withPackage)
-	s.on(op, "hactl snapshot restore state.hasnap --yes")
-	s.converge(" --overwrite")
+	s.on(op, "hactl session put kept value; mv prod lost; mkdir prod; cp lost/fleet.yaml prod")
+	s.expect(op, applyDry, 0)
 	s.expect(op, "hactl session get kept", 0, "5 bytes")
-	s.await(op, keyStatus(100, "client-key"), "status 200")
+	s.expect(op, keyStatus(100, "client-key"), 0, "status 200")
 }

@@ -5,10 +5,12 @@ HOST_IMAGE ?= $(TOOLS)/host-image
 PREVIOUS_RELEASE := a08b2259
 # The first release with a fleet file.
 FLEET_RELEASE := 25488831
+# The last release whose hosts keep no copy of the directory.
+TEAM_RELEASE := 31eb4679
 PACKAGE = GORELEASER=$(TOOLS)/goreleaser testcluster/systemd/package.sh
 PRODUCTION_TEST = go test -count=1 -tags process -timeout 3h -v ./testcluster/process
 PRODUCTION_ARGS = -args -host-image '$(abspath $(HOST_IMAGE))' -package $(TOOLS)/hastate.deb -fleet-package $(TOOLS)/hastate-$(FLEET_RELEASE).deb
-.PHONY: host-image production-package test-production test-production-quick test-apply test-apply-spare test-recipes
+.PHONY: host-image production-package test-production test-production-quick test-apply test-apply-spare test-team test-recipes
 test-production: export PATH := $(TOOLS)/nodejs/bin:$(PATH)
 
 host-image:
@@ -30,6 +32,9 @@ test-apply: host-image production-package $(TOOLS)/hastate-$(FLEET_RELEASE).deb 
 test-apply-spare: host-image production-package ## as root: change the command of a model's only llama-server under load, with a spare; LLAMA_SERVER
 	@llama='$(LLAMA_SERVER)'; llama=$${llama:-$$(scripts/model-server.sh llama-server)} && \
 		$(PRODUCTION_TEST) -run '^TestProduction_SpareCoversApply$$' $(PRODUCTION_ARGS) -llama-server "$$llama"
+
+test-team: host-image production-package $(TOOLS)/hastate-$(TEAM_RELEASE).deb ## as root: operators take turns and lock others out, and certificates are renewed and expire, under load; RUN=Renews
+	$(PRODUCTION_TEST) -run '^TestProduction_Team$(RUN)' $(PRODUCTION_ARGS) -team-package $(TOOLS)/hastate-$(TEAM_RELEASE).deb
 
 test-recipes: host-image production-package ## as root: the files and commands of docs/recipes, with real servers; RUN=python-model
 	@llama=$$(scripts/model-server.sh llama-server) && whisper=$$(scripts/model-server.sh whisper-server) && \

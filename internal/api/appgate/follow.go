@@ -164,8 +164,10 @@ func (f *follower) dial(address string) (*grpc.ClientConn, error) {
 	)
 }
 
-// watch polls a member until that fails, or another may know more.
+// watch polls a member until that fails, or another may know more. It also ends when the certificate
+// has been renewed, because a table's passes expire with the connection's certificate.
 func (f *follower) watch(ctx context.Context, m *member, w *watcher) error {
+	presented := f.certificate()
 	conn, err := f.dial(m.address)
 	if err != nil {
 		return err
@@ -175,6 +177,9 @@ func (f *follower) watch(ctx context.Context, m *member, w *watcher) error {
 	version := ""
 	leaderless := 0
 	for leaderless < w.patience {
+		if !f.certificate().Equal(presented) {
+			return nil
+		}
 		poll, cancel := context.WithTimeout(ctx, pollTimeout)
 		res, err := client.GetRoutes(poll, &pb.GetRoutesRequest{KnownVersion: version})
 		cancel()

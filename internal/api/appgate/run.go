@@ -5,6 +5,7 @@ package appgate
 import (
 	"cmp"
 	"context"
+	"crypto/x509"
 	"fmt"
 	"log/slog"
 	"net"
@@ -17,13 +18,15 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 )
 
-// Config is what Run needs. AccessLog, Idle, TakeOver and Replaced are optional.
+// Config is what Run needs. Certificate, AccessLog, Idle, TakeOver and Replaced are optional.
 type Config struct {
 	// Name is what status shows.
 	Name string
 	// Members are gRPC addresses. One of them must respond, and names the others.
 	Members     []string
 	Credentials credentials.TransportCredentials
+	// Certificate returns the certificate that Credentials would present now.
+	Certificate func() *x509.Certificate
 	Logger      *slog.Logger
 	AccessLog   bool
 	// StopTimeout is how long running requests may take once Run's context has ended.
@@ -49,7 +52,13 @@ const (
 // fails if the members refuse the gate at its start.
 func Run(ctx context.Context, cfg Config, l net.Listener) error {
 	r := newReporter()
-	g, err := gate.NewAppGate(gate.AppConfig{ID: r.id, Logger: cfg.Logger, AccessLog: cfg.AccessLog, Traffic: &r.meter})
+	g, err := gate.NewAppGate(gate.AppConfig{
+		ID:          r.id,
+		Logger:      cfg.Logger,
+		AccessLog:   cfg.AccessLog,
+		Traffic:     &r.meter,
+		Certificate: r, // its follower is set below
+	})
 	if err != nil {
 		return err
 	}

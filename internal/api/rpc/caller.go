@@ -78,6 +78,7 @@ func (i identifying) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 		return r.handshake(i.s)
 	}
 	conn, info, err := i.TransportCredentials.ServerHandshake(raw)
+	i.s.noteRejected(raw.RemoteAddr(), err)
 	secure, isTLS := info.(credentials.TLSInfo)
 	if err != nil || !isTLS {
 		return conn, info, err //nolint:wrapcheck // gRPC compares it
@@ -93,6 +94,7 @@ func (s *Server) newCaller(raw net.Conn, secure credentials.TLSInfo) *Caller {
 		if r, ok := s.cfg.Credentials.(rechecker); ok {
 			c.recheck = r.Recheck(secure.State.PeerCertificates)
 		}
+		c.noteCertificate()
 	}
 	return c
 }
@@ -145,6 +147,7 @@ func (s *Server) closeBlocked(ctx context.Context) {
 		changed := s.cfg.Policy.SettingsChanged()
 		for _, c := range s.callers.list() {
 			c.updateTrust()
+			c.noteCertificate()
 			if err := c.blocked(c.node.Load() != nil); err != nil {
 				s.cfg.Logger.Info("closing a connection", "from", c.conn.RemoteAddr().String(), "reason", err)
 				_ = c.conn.Close() // gRPC sees it as lost

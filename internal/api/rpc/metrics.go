@@ -32,7 +32,7 @@ func newMetrics() metrics {
 
 // Collectors returns the server's metrics, to be registered once.
 func (s *Server) Collectors() []prometheus.Collector {
-	return []prometheus.Collector{s.metrics.calls, s.metrics.latency}
+	return []prometheus.Collector{s.metrics.calls, s.metrics.latency, &s.clients}
 }
 
 // record counts a completed call. began is zero for a stream, whose duration is not a latency.

@@ -21,6 +21,7 @@ import (
 
 	"github.com/hastate/hastate/internal/api/grpccodec"
 	"github.com/hastate/hastate/internal/security/auth"
+	"github.com/hastate/hastate/internal/security/clientcerts"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -109,6 +110,7 @@ type Server struct {
 	// detached counts goroutines that a stalled call has left behind. Each ends with its stream.
 	detached sync.WaitGroup
 	callers  callers
+	clients  clientcerts.Ledger
 	metrics  metrics
 }
 
@@ -122,6 +124,7 @@ func NewServer(cfg Config) *Server {
 		callers: callers{open: map[*Caller]struct{}{}, memberCerts: map[string]string{}},
 	}
 	if cfg.Credentials != nil {
+		s.clients.Revoked = func(id string) bool { return cfg.Policy.CertificateRevoked(id) }
 		opts = append(opts, grpc.Creds(identifying{cfg.Credentials, s}))
 	}
 	s.grpc = grpc.NewServer(opts...)

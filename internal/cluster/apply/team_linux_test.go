@@ -357,6 +357,46 @@ func TestRebuild_TakesOverAFleetWithoutACopy(t *testing.T) {
 	})
 }
 
+func TestLockout_RefusesToCutOffAConnectedApplication(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t)
+		file := chatFile("v1", "")
+		ann := s.newOperator("ann")
+		ann.mustApply(file)
+		check := func(finish bool) error {
+			options, err := ann.plan(file, ToApply)
+			must(t, err)
+			r, err := Inspect(t.Context(), options)
+			defer r.Close(t.Context()) //nolint:staticcheck // Inspect always returns a run
+			must(t, err)
+			lockout, err := options.Plan.NewLockout(finish)
+			must(t, err)
+			return r.CheckLockout(lockout)
+		}
+
+		// The certificate was issued in a directory that is gone.
+		gone := copyOf(t, ann.home)
+		_, err := pki.Issue(gone, pki.Request{Name: "shop", Role: auth.App, ValidFor: time.Hour})
+		must(t, err)
+		shop := s.connectAs(gone, "shop", "10.0.0.1")
+		_, err = call(t.Context(), shop, pb.NewAuthServiceClient, pb.AuthServiceClient.WhoAmI, &pb.WhoAmIRequest{})
+		must(t, err)
+		expectText(t, check(false), `would be cut off: it uses the certificate "shop"`)
+
+		must(t, os.Rename(filepath.Join(gone, "shop.pem"), filepath.Join(ann.home, "shop.pem")))
+		must(t, check(false))
+		ann.beginLockout(file, false)
+		ann.mustApply(file)
+		_, err = call(t.Context(), shop, pb.NewAuthServiceClient, pb.AuthServiceClient.WhoAmI, &pb.WhoAmIRequest{})
+		must(t, err)
+		expectText(t, check(true), `"shop"`)
+
+		must(t, shop.Close())
+		_ = retry.Sleep(t.Context(), time.Minute) // fake time
+		must(t, check(true))
+	})
+}
+
 func TestSealSecret_IsNeededBesidesTheHosts(t *testing.T) {
 	t.Setenv("FLEET_SECRET", "right")
 	t.Setenv("OTHER_SECRET", "wrong")

@@ -59,6 +59,14 @@ func (p *Plan) NewLockout(finish bool) (*Lockout, error) {
 	return lockout, nil
 }
 
+// Keeps reports whether a certificate stays valid. caID identifies what the nodes have verified it with.
+func (l *Lockout) Keeps(id, caID string) bool {
+	has := func(certs pki.Bundle, id string) bool {
+		return slices.ContainsFunc(certs, func(cert *x509.Certificate) bool { return auth.CertID(cert) == id })
+	}
+	return has(l.Kept, id) || has(l.Trusted, caID)
+}
+
 // applicationCertificates returns the valid certificates that the operator has copied elsewhere:
 // those of the gate's bundles, and those of "hactl cert issue" that can change nothing but sessions.
 func (p *Plan) applicationCertificates() (kept pki.Bundle) {

@@ -61,6 +61,18 @@ func (p *Plan) planServerCertificate(host *placedHost, s *server) {
 	})
 }
 
+// IsServerCertificate reports whether a name is that of a certificate that the plan gives a server.
+func (p *Plan) IsServerCertificate(name string) bool {
+	for _, host := range p.layout.hosts {
+		for _, s := range host.servers {
+			if s.wantsCertificate && host.nodeID(s.Name) == name {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // serverCertificates returns where the host's servers have their certificates, if they use any.
 func (r hostRecord) serverCertificates() (names []string) {
 	for name, s := range r.Servers {

@@ -23,6 +23,7 @@ const (
 	DataDirectoryMissing Code = "data-directory-missing"
 	CertificateRevoked   Code = "certificate-revoked"
 	CertificateInvalid   Code = "certificate-invalid"
+	CertificateExpired   Code = "certificate-expired"
 	LinkCut              Code = "link-cut"
 	HandshakeFails       Code = "handshake-fails"
 )
@@ -151,6 +152,7 @@ var catalog = []kind{
 	{code: DataDirectoryMissing},
 	{code: CertificateRevoked},
 	{code: CertificateInvalid, scope: perHost},
+	{code: CertificateExpired, scope: perItem},
 	{code: LinkCut},
 	{code: HandshakeFails, scope: betweenNodes, follows: []Code{CertificateRevoked, CertificateInvalid}},
 
@@ -188,7 +190,7 @@ var catalog = []kind{
 	{code: ServerWrongModel, follows: serverTrouble},
 	{code: ServerCapacityUnknown, follows: serverTrouble},
 	{code: PromotionFailed, follows: serverLost},
-	{code: PrimaryFailing, follows: and(serverTrouble, ServerUnreachable, GateUnreachable)},
+	{code: PrimaryFailing, follows: and(serverTrouble, ServerUnreachable, GateUnreachable, CertificateExpired)},
 	{code: StandbyIneligible, follows: slices.Concat(nodeTrouble, serverTrouble,
 		[]Code{NodeBehind, ServerUnreachable, GateUnreachable, PromotionFailed})},
 

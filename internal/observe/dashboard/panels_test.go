@@ -149,7 +149,7 @@ func TestAvailabilityDay(t *testing.T) {
 }
 
 func TestCertificateExpiry(t *testing.T) {
-	for left, level := range map[time.Duration]string{30 * day: good, 3 * day: warning, -day: bad} {
+	for left, level := range map[time.Duration]string{31 * day: good, 29 * day: warning, -day: bad} {
 		v := newCertificateView("", &x509.Certificate{
 			NotBefore: time.Now().Add(-90 * day),
 			NotAfter:  time.Now().Add(left),

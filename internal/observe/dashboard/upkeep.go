@@ -19,14 +19,12 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/security/auth"
+	"github.com/hastate/hastate/internal/security/clientcerts"
+	"github.com/hastate/hastate/internal/security/expiry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-const (
-	backupLimit = 3
-	// expiryWarning is how long before its expiry a certificate is highlighted.
-	expiryWarning = 7 * day
-)
+const backupLimit = 3
 
 func (s *Server) backups(ctx context.Context, _ string) (any, error) {
 	if !s.may(auth.Operator) { // each refused poll would be audited
@@ -63,16 +61,29 @@ type certificateView struct {
 
 func newCertificateView(name string, cert *x509.Certificate) certificateView {
 	v := certificateView{Name: name, Level: good, Expires: cert.NotAfter.UnixMilli()}
-	switch left := time.Until(cert.NotAfter); {
-	case left <= 0:
+	switch now := time.Now(); {
+	case !now.Before(cert.NotAfter):
 		v.Level = bad
-	case left < min(expiryWarning, cert.NotAfter.Sub(cert.NotBefore)/4): // as the nodes do
+	case now.After(expiry.WarnAt(cert, cert.NotAfter)):
 		v.Level = warning
 	}
 	return v
 }
 
-// certificates lists the expiry of the caller's certificate, of each node's, and of their CAs.
+func newClientCertificateView(c *pb.ClientCertificate) certificateView {
+	v := certificateView{Name: "Client " + c.GetName() + " at " + c.GetAddress(), Expires: c.GetExpiresUnixMs()}
+	switch {
+	case c.GetRejected():
+		v.Level = bad
+	case c.GetExpiring():
+		v.Level = warning
+	default:
+		v.Level = good
+	}
+	return v
+}
+
+// certificates lists the expiry of the caller's certificate, of each node's and client's, and of the CAs.
 func (s *Server) certificates(ctx context.Context, _ string) (any, error) {
 	if s.tls == nil {
 		return nil, notice("This connection does not use TLS.")
@@ -99,6 +110,11 @@ func (s *Server) certificates(ctx context.Context, _ string) (any, error) {
 			if v := newCertificateView(ca.Subject.CommonName, ca); !slices.Contains(authorities, v) {
 				authorities = append(authorities, v)
 			}
+		}
+	}
+	for _, c := range st.GetClientCertificates() {
+		if c.GetId() != s.caller.CertID && (c.GetExpiring() || clientcerts.InUse(c)) {
+			views = append(views, newClientCertificateView(c))
 		}
 	}
 	return splitCertificates(append(views, authorities...)), nil

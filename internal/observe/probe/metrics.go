@@ -3,6 +3,8 @@
 package probe
 
 import (
+	"time"
+
 	"github.com/hashicorp/raft"
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -100,6 +102,12 @@ var (
 		[]string{"file"},
 		nil,
 	)
+	descExpiring = prometheus.NewDesc(
+		"hastate_certificate_expiring",
+		"1 if the certificate or its CA has expired, or has less than 30 days and less than a quarter of its life left.",
+		[]string{"file"},
+		nil,
+	)
 	descReady = prometheus.NewDesc("hastate_ready", "1 if this node can serve the API.", nil, nil)
 )
 
@@ -108,7 +116,7 @@ func (c nodeCollector) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
 		descLeader, descTerm, descCommit, descApplied, descFlushed, descFirst, descRevision, descStalled, descSlow,
 		descHalts, descTerms, descInstance, descState, descSteps, descWork, descStill, descPaused, descPrimary,
-		descEpoch, descVacant, descMoves, descExpires, descReady,
+		descEpoch, descVacant, descMoves, descExpires, descExpiring, descReady,
 	} {
 		ch <- d
 	}
@@ -139,13 +147,13 @@ func (c nodeCollector) Collect(ch chan<- prometheus.Metric) {
 	count(descSlow, slow)
 	count(descHalts, pauses)
 	count(descTerms, c.Raft.TermsLed())
-	expires := map[string]int64{} // the gate may have the same file
+	collected := map[string]bool{} // the gate may have the same file
 	for _, cert := range c.Certificates {
-		file, at := cert.Expiry()
-		expires[file] = at.Unix()
-	}
-	for file, at := range expires {
-		gauge(descExpires, float64(at), file)
+		if file, at := cert.Expiry(); !collected[file] {
+			collected[file] = true
+			gauge(descExpires, float64(at.Unix()), file)
+			gauge(descExpiring, number(cert.Expiring(time.Now())), file)
+		}
 	}
 	for group, h := range c.Holders {
 		s := h.Status().Status

@@ -23,17 +23,22 @@ func (r renewed) Recheck(presented []*x509.Certificate) func() error {
 		if current == verified && time.Now().Before(until) {
 			return nil
 		}
-		opts := x509.VerifyOptions{
-			Roots:         current.mutualHTTP.ClientCAs,
-			Intermediates: x509.NewCertPool(),
-			KeyUsages:     []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
-		}
-		for _, cert := range presented[1:] {
-			opts.Intermediates.AddCert(cert)
-		}
-		chains, err := presented[0].Verify(opts)
+		chains, err := presented[0].Verify(current.clientOptions(presented))
 		verified = current
 		until = lastExpiry(chains)
 		return err
 	}
+}
+
+// clientOptions returns how a client with these certificates is verified.
+func (c *credential) clientOptions(presented []*x509.Certificate) x509.VerifyOptions {
+	opts := x509.VerifyOptions{
+		Roots:         c.mutualHTTP.ClientCAs,
+		Intermediates: x509.NewCertPool(),
+		KeyUsages:     []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+	}
+	for _, cert := range presented[1:] {
+		opts.Intermediates.AddCert(cert)
+	}
+	return opts
 }

@@ -3,6 +3,7 @@
 package tlscert
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -49,7 +50,8 @@ const WarnEvery = 24 * time.Hour
 // Warn logs the problems of each certificate.
 func (r *Reloader) Warn(now time.Time) {
 	for _, c := range r.certificates {
-		if why := strings.Join(c.Problems(now), "; "); why != "" && now.Sub(r.warned[c]) >= WarnEvery {
+		why := cmp.Or(strings.Join(c.Problems(now), "; "), c.Warning(now))
+		if why != "" && now.Sub(r.warned[c]) >= WarnEvery {
 			r.warned[c] = now
 			r.log.Warn(why)
 		}

@@ -510,6 +510,8 @@ type StatusResponse struct {
 	ProblemSinceUnixMs map[string]int64 `protobuf:"bytes,81,rep,name=problem_since_unix_ms,json=problemSinceUnixMs,proto3" json:"problem_since_unix_ms,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// What is wrong, one entry for each cause. Releases up to 0.6.0 send none.
 	ProblemDetails []*Problem `protobuf:"bytes,82,rep,name=problem_details,json=problemDetails,proto3" json:"problem_details,omitempty"`
+	// The certificates that clients have presented in the last day, sorted by name. It needs ask_others.
+	ClientCertificates []*ClientCertificate `protobuf:"bytes,85,rep,name=client_certificates,json=clientCertificates,proto3" json:"client_certificates,omitempty"`
 	// The hosts that are out of service on purpose. What follows from that is not among the problems.
 	DrainedHosts  []*DrainedHost `protobuf:"bytes,90,rep,name=drained_hosts,json=drainedHosts,proto3" json:"drained_hosts,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -773,6 +775,13 @@ func (x *StatusResponse) GetProblemSinceUnixMs() map[string]int64 {
 func (x *StatusResponse) GetProblemDetails() []*Problem {
 	if x != nil {
 		return x.ProblemDetails
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetClientCertificates() []*ClientCertificate {
+	if x != nil {
+		return x.ClientCertificates
 	}
 	return nil
 }
@@ -1443,6 +1452,130 @@ func (x *IneligibleStandby) GetOffSite() bool {
 	return false
 }
 
+// ClientCertificate is the last use of a certificate by a client that is not a node.
+type ClientCertificate struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// What to revoke.
+	Id     string   `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Name   string   `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Role   string   `protobuf:"bytes,3,opt,name=role,proto3" json:"role,omitempty"`
+	Groups []string `protobuf:"bytes,4,rep,name=groups,proto3" json:"groups,omitempty"`
+	// The ID of the certificate in the node's CA file that it was verified with.
+	CaId string `protobuf:"bytes,5,opt,name=ca_id,json=caId,proto3" json:"ca_id,omitempty"`
+	// The IP address of the client.
+	Address string `protobuf:"bytes,6,opt,name=address,proto3" json:"address,omitempty"`
+	// When it or its CA expires.
+	ExpiresUnixMs int64 `protobuf:"varint,7,opt,name=expires_unix_ms,json=expiresUnixMs,proto3" json:"expires_unix_ms,omitempty"`
+	// The time since that use. An open connection counts as a use.
+	UnusedMs uint64 `protobuf:"varint,8,opt,name=unused_ms,json=unusedMs,proto3" json:"unused_ms,omitempty"`
+	// True if it then had less than 30 days, and less than a quarter of its life, left.
+	Expiring bool `protobuf:"varint,9,opt,name=expiring,proto3" json:"expiring,omitempty"`
+	// True if it had then expired.
+	Rejected      bool `protobuf:"varint,10,opt,name=rejected,proto3" json:"rejected,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClientCertificate) Reset() {
+	*x = ClientCertificate{}
+	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClientCertificate) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClientCertificate) ProtoMessage() {}
+
+func (x *ClientCertificate) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClientCertificate.ProtoReflect.Descriptor instead.
+func (*ClientCertificate) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *ClientCertificate) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *ClientCertificate) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ClientCertificate) GetRole() string {
+	if x != nil {
+		return x.Role
+	}
+	return ""
+}
+
+func (x *ClientCertificate) GetGroups() []string {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+func (x *ClientCertificate) GetCaId() string {
+	if x != nil {
+		return x.CaId
+	}
+	return ""
+}
+
+func (x *ClientCertificate) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *ClientCertificate) GetExpiresUnixMs() int64 {
+	if x != nil {
+		return x.ExpiresUnixMs
+	}
+	return 0
+}
+
+func (x *ClientCertificate) GetUnusedMs() uint64 {
+	if x != nil {
+		return x.UnusedMs
+	}
+	return 0
+}
+
+func (x *ClientCertificate) GetExpiring() bool {
+	if x != nil {
+		return x.Expiring
+	}
+	return false
+}
+
+func (x *ClientCertificate) GetRejected() bool {
+	if x != nil {
+		return x.Rejected
+	}
+	return false
+}
+
 type ListMembersRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// With READ_LEVEL_LOCAL it is what the node asked has, which may be old, and needs no leader.
@@ -1453,7 +1586,7 @@ type ListMembersRequest struct {
 
 func (x *ListMembersRequest) Reset() {
 	*x = ListMembersRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1465,7 +1598,7 @@ func (x *ListMembersRequest) String() string {
 func (*ListMembersRequest) ProtoMessage() {}
 
 func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1478,7 +1611,7 @@ func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersRequest.ProtoReflect.Descriptor instead.
 func (*ListMembersRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListMembersRequest) GetLevel() ReadLevel {
@@ -1498,7 +1631,7 @@ type ListMembersResponse struct {
 
 func (x *ListMembersResponse) Reset() {
 	*x = ListMembersResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1510,7 +1643,7 @@ func (x *ListMembersResponse) String() string {
 func (*ListMembersResponse) ProtoMessage() {}
 
 func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1523,7 +1656,7 @@ func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersResponse.ProtoReflect.Descriptor instead.
 func (*ListMembersResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ListMembersResponse) GetHeader() *ReplyHeader {
@@ -1552,7 +1685,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1564,7 +1697,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1577,7 +1710,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *AddMemberRequest) GetNodeId() string {
@@ -1611,7 +1744,7 @@ type AddMemberResponse struct {
 
 func (x *AddMemberResponse) Reset() {
 	*x = AddMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1623,7 +1756,7 @@ func (x *AddMemberResponse) String() string {
 func (*AddMemberResponse) ProtoMessage() {}
 
 func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1636,7 +1769,7 @@ func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberResponse.ProtoReflect.Descriptor instead.
 func (*AddMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *AddMemberResponse) GetHeader() *ReplyHeader {
@@ -1664,7 +1797,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1676,7 +1809,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1689,7 +1822,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RemoveMemberRequest) GetNodeId() string {
@@ -1715,7 +1848,7 @@ type RemoveMemberResponse struct {
 
 func (x *RemoveMemberResponse) Reset() {
 	*x = RemoveMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1727,7 +1860,7 @@ func (x *RemoveMemberResponse) String() string {
 func (*RemoveMemberResponse) ProtoMessage() {}
 
 func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1740,7 +1873,7 @@ func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberResponse.ProtoReflect.Descriptor instead.
 func (*RemoveMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RemoveMemberResponse) GetHeader() *ReplyHeader {
@@ -1759,7 +1892,7 @@ type PromoteMemberRequest struct {
 
 func (x *PromoteMemberRequest) Reset() {
 	*x = PromoteMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1771,7 +1904,7 @@ func (x *PromoteMemberRequest) String() string {
 func (*PromoteMemberRequest) ProtoMessage() {}
 
 func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1784,7 +1917,7 @@ func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*PromoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PromoteMemberRequest) GetNodeId() string {
@@ -1803,7 +1936,7 @@ type PromoteMemberResponse struct {
 
 func (x *PromoteMemberResponse) Reset() {
 	*x = PromoteMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1815,7 +1948,7 @@ func (x *PromoteMemberResponse) String() string {
 func (*PromoteMemberResponse) ProtoMessage() {}
 
 func (x *PromoteMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1828,7 +1961,7 @@ func (x *PromoteMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberResponse.ProtoReflect.Descriptor instead.
 func (*PromoteMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PromoteMemberResponse) GetHeader() *ReplyHeader {
@@ -1847,7 +1980,7 @@ type DemoteMemberRequest struct {
 
 func (x *DemoteMemberRequest) Reset() {
 	*x = DemoteMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[22]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1859,7 +1992,7 @@ func (x *DemoteMemberRequest) String() string {
 func (*DemoteMemberRequest) ProtoMessage() {}
 
 func (x *DemoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[22]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1872,7 +2005,7 @@ func (x *DemoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*DemoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DemoteMemberRequest) GetNodeId() string {
@@ -1891,7 +2024,7 @@ type DemoteMemberResponse struct {
 
 func (x *DemoteMemberResponse) Reset() {
 	*x = DemoteMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[23]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1903,7 +2036,7 @@ func (x *DemoteMemberResponse) String() string {
 func (*DemoteMemberResponse) ProtoMessage() {}
 
 func (x *DemoteMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[23]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1916,7 +2049,7 @@ func (x *DemoteMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteMemberResponse.ProtoReflect.Descriptor instead.
 func (*DemoteMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DemoteMemberResponse) GetHeader() *ReplyHeader {
@@ -1936,7 +2069,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[24]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1948,7 +2081,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[24]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1961,7 +2094,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *TransferLeadershipRequest) GetTo() string {
@@ -1981,7 +2114,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[25]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1993,7 +2126,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[25]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2006,7 +2139,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *TransferLeadershipResponse) GetHeader() *ReplyHeader {
@@ -2035,7 +2168,7 @@ type SaveSnapshotRequest struct {
 
 func (x *SaveSnapshotRequest) Reset() {
 	*x = SaveSnapshotRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[26]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2047,7 +2180,7 @@ func (x *SaveSnapshotRequest) String() string {
 func (*SaveSnapshotRequest) ProtoMessage() {}
 
 func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[26]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2060,7 +2193,7 @@ func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SaveSnapshotRequest) GetLevel() ReadLevel {
@@ -2091,7 +2224,7 @@ type SaveSnapshotResponse struct {
 
 func (x *SaveSnapshotResponse) Reset() {
 	*x = SaveSnapshotResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[27]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2103,7 +2236,7 @@ func (x *SaveSnapshotResponse) String() string {
 func (*SaveSnapshotResponse) ProtoMessage() {}
 
 func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[27]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2116,7 +2249,7 @@ func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SaveSnapshotResponse) GetChunk() []byte {
@@ -2150,7 +2283,7 @@ type RestoreSnapshotRequest struct {
 
 func (x *RestoreSnapshotRequest) Reset() {
 	*x = RestoreSnapshotRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[28]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2162,7 +2295,7 @@ func (x *RestoreSnapshotRequest) String() string {
 func (*RestoreSnapshotRequest) ProtoMessage() {}
 
 func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[28]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2175,7 +2308,7 @@ func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RestoreSnapshotRequest) GetChunk() []byte {
@@ -2199,7 +2332,7 @@ type RestoreSnapshotResponse struct {
 
 func (x *RestoreSnapshotResponse) Reset() {
 	*x = RestoreSnapshotResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[29]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2211,7 +2344,7 @@ func (x *RestoreSnapshotResponse) String() string {
 func (*RestoreSnapshotResponse) ProtoMessage() {}
 
 func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[29]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2224,7 +2357,7 @@ func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RestoreSnapshotResponse) GetHeader() *ReplyHeader {
@@ -2261,7 +2394,7 @@ type GateStatus struct {
 
 func (x *GateStatus) Reset() {
 	*x = GateStatus{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[30]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2273,7 +2406,7 @@ func (x *GateStatus) String() string {
 func (*GateStatus) ProtoMessage() {}
 
 func (x *GateStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[30]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2286,7 +2419,7 @@ func (x *GateStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GateStatus.ProtoReflect.Descriptor instead.
 func (*GateStatus) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GateStatus) GetNodeId() string {
@@ -2332,7 +2465,7 @@ type AppGateStatus struct {
 
 func (x *AppGateStatus) Reset() {
 	*x = AppGateStatus{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2344,7 +2477,7 @@ func (x *AppGateStatus) String() string {
 func (*AppGateStatus) ProtoMessage() {}
 
 func (x *AppGateStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2357,7 +2490,7 @@ func (x *AppGateStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppGateStatus.ProtoReflect.Descriptor instead.
 func (*AppGateStatus) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *AppGateStatus) GetId() string {
@@ -2439,7 +2572,7 @@ type GateTraffic struct {
 
 func (x *GateTraffic) Reset() {
 	*x = GateTraffic{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[32]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2451,7 +2584,7 @@ func (x *GateTraffic) String() string {
 func (*GateTraffic) ProtoMessage() {}
 
 func (x *GateTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[32]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2464,7 +2597,7 @@ func (x *GateTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GateTraffic.ProtoReflect.Descriptor instead.
 func (*GateTraffic) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{32}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *GateTraffic) GetRequests() *RequestCounts {
@@ -2534,7 +2667,7 @@ type OutcomeCount struct {
 
 func (x *OutcomeCount) Reset() {
 	*x = OutcomeCount{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[33]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2546,7 +2679,7 @@ func (x *OutcomeCount) String() string {
 func (*OutcomeCount) ProtoMessage() {}
 
 func (x *OutcomeCount) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[33]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2559,7 +2692,7 @@ func (x *OutcomeCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutcomeCount.ProtoReflect.Descriptor instead.
 func (*OutcomeCount) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{33}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *OutcomeCount) GetGroup() string {
@@ -2610,7 +2743,7 @@ type GroupTraffic struct {
 
 func (x *GroupTraffic) Reset() {
 	*x = GroupTraffic{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[34]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2622,7 +2755,7 @@ func (x *GroupTraffic) String() string {
 func (*GroupTraffic) ProtoMessage() {}
 
 func (x *GroupTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[34]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2635,7 +2768,7 @@ func (x *GroupTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupTraffic.ProtoReflect.Descriptor instead.
 func (*GroupTraffic) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{34}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *GroupTraffic) GetRequests() *RequestCounts {
@@ -2684,7 +2817,7 @@ type GroupLoad struct {
 
 func (x *GroupLoad) Reset() {
 	*x = GroupLoad{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[35]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2696,7 +2829,7 @@ func (x *GroupLoad) String() string {
 func (*GroupLoad) ProtoMessage() {}
 
 func (x *GroupLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[35]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2709,7 +2842,7 @@ func (x *GroupLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupLoad.ProtoReflect.Descriptor instead.
 func (*GroupLoad) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{35}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *GroupLoad) GetGroup() string {
@@ -2765,7 +2898,7 @@ type ServerLoad struct {
 
 func (x *ServerLoad) Reset() {
 	*x = ServerLoad{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[36]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2777,7 +2910,7 @@ func (x *ServerLoad) String() string {
 func (*ServerLoad) ProtoMessage() {}
 
 func (x *ServerLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[36]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2790,7 +2923,7 @@ func (x *ServerLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerLoad.ProtoReflect.Descriptor instead.
 func (*ServerLoad) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{36}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ServerLoad) GetRunning() uint32 {
@@ -2866,7 +2999,7 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"ask_others\x18\x02 \x01(\bR\taskOthers\x12\x1f\n" +
 	"\vonly_leader\x18\x03 \x01(\bR\n" +
-	"onlyLeader\"\xc2\r\n" +
+	"onlyLeader\"\x92\x0e\n" +
 	"\x0eStatusResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12\x1d\n" +
 	"\n" +
@@ -2904,7 +3037,8 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\x05fleet\x18F \x01(\v2\x19.hastate.v1.FleetRevisionR\x05fleet\x122\n" +
 	"\auptimes\x18P \x03(\v2\x18.hastate.v1.ServerUptimeR\auptimes\x12e\n" +
 	"\x15problem_since_unix_ms\x18Q \x03(\v22.hastate.v1.StatusResponse.ProblemSinceUnixMsEntryR\x12problemSinceUnixMs\x12<\n" +
-	"\x0fproblem_details\x18R \x03(\v2\x13.hastate.v1.ProblemR\x0eproblemDetails\x12<\n" +
+	"\x0fproblem_details\x18R \x03(\v2\x13.hastate.v1.ProblemR\x0eproblemDetails\x12N\n" +
+	"\x13client_certificates\x18U \x03(\v2\x1d.hastate.v1.ClientCertificateR\x12clientCertificates\x12<\n" +
 	"\rdrained_hosts\x18Z \x03(\v2\x17.hastate.v1.DrainedHostR\fdrainedHosts\x1aC\n" +
 	"\x15FailingPrimariesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -2972,7 +3106,19 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\x11IneligibleStandby\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x19\n" +
-	"\boff_site\x18\x03 \x01(\bR\aoffSite\"A\n" +
+	"\boff_site\x18\x03 \x01(\bR\aoffSite\"\x8f\x02\n" +
+	"\x11ClientCertificate\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
+	"\x04role\x18\x03 \x01(\tR\x04role\x12\x16\n" +
+	"\x06groups\x18\x04 \x03(\tR\x06groups\x12\x13\n" +
+	"\x05ca_id\x18\x05 \x01(\tR\x04caId\x12\x18\n" +
+	"\aaddress\x18\x06 \x01(\tR\aaddress\x12&\n" +
+	"\x0fexpires_unix_ms\x18\a \x01(\x03R\rexpiresUnixMs\x12\x1b\n" +
+	"\tunused_ms\x18\b \x01(\x04R\bunusedMs\x12\x1a\n" +
+	"\bexpiring\x18\t \x01(\bR\bexpiring\x12\x1a\n" +
+	"\brejected\x18\n" +
+	" \x01(\bR\brejected\"A\n" +
 	"\x12ListMembersRequest\x12+\n" +
 	"\x05level\x18\x01 \x01(\x0e2\x15.hastate.v1.ReadLevelR\x05level\"t\n" +
 	"\x13ListMembersResponse\x12/\n" +
@@ -3096,7 +3242,7 @@ func file_hastate_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
+var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
 var file_hastate_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                    // 0: hastate.v1.MemberRole
 	(*UpgradeClusterRequest)(nil),      // 1: hastate.v1.UpgradeClusterRequest
@@ -3113,118 +3259,120 @@ var file_hastate_v1_cluster_proto_goTypes = []any{
 	(*Quorum)(nil),                     // 12: hastate.v1.Quorum
 	(*Standbys)(nil),                   // 13: hastate.v1.Standbys
 	(*IneligibleStandby)(nil),          // 14: hastate.v1.IneligibleStandby
-	(*ListMembersRequest)(nil),         // 15: hastate.v1.ListMembersRequest
-	(*ListMembersResponse)(nil),        // 16: hastate.v1.ListMembersResponse
-	(*AddMemberRequest)(nil),           // 17: hastate.v1.AddMemberRequest
-	(*AddMemberResponse)(nil),          // 18: hastate.v1.AddMemberResponse
-	(*RemoveMemberRequest)(nil),        // 19: hastate.v1.RemoveMemberRequest
-	(*RemoveMemberResponse)(nil),       // 20: hastate.v1.RemoveMemberResponse
-	(*PromoteMemberRequest)(nil),       // 21: hastate.v1.PromoteMemberRequest
-	(*PromoteMemberResponse)(nil),      // 22: hastate.v1.PromoteMemberResponse
-	(*DemoteMemberRequest)(nil),        // 23: hastate.v1.DemoteMemberRequest
-	(*DemoteMemberResponse)(nil),       // 24: hastate.v1.DemoteMemberResponse
-	(*TransferLeadershipRequest)(nil),  // 25: hastate.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 26: hastate.v1.TransferLeadershipResponse
-	(*SaveSnapshotRequest)(nil),        // 27: hastate.v1.SaveSnapshotRequest
-	(*SaveSnapshotResponse)(nil),       // 28: hastate.v1.SaveSnapshotResponse
-	(*RestoreSnapshotRequest)(nil),     // 29: hastate.v1.RestoreSnapshotRequest
-	(*RestoreSnapshotResponse)(nil),    // 30: hastate.v1.RestoreSnapshotResponse
-	(*GateStatus)(nil),                 // 31: hastate.v1.GateStatus
-	(*AppGateStatus)(nil),              // 32: hastate.v1.AppGateStatus
-	(*GateTraffic)(nil),                // 33: hastate.v1.GateTraffic
-	(*OutcomeCount)(nil),               // 34: hastate.v1.OutcomeCount
-	(*GroupTraffic)(nil),               // 35: hastate.v1.GroupTraffic
-	(*GroupLoad)(nil),                  // 36: hastate.v1.GroupLoad
-	(*ServerLoad)(nil),                 // 37: hastate.v1.ServerLoad
-	nil,                                // 38: hastate.v1.FeatureLevels.MembersEntry
-	nil,                                // 39: hastate.v1.StatusResponse.FailingPrimariesEntry
-	nil,                                // 40: hastate.v1.StatusResponse.ProblemSinceUnixMsEntry
-	nil,                                // 41: hastate.v1.FleetRevision.HostDigestsEntry
-	nil,                                // 42: hastate.v1.Standbys.ModesEntry
-	nil,                                // 43: hastate.v1.GateTraffic.ByGroupEntry
-	(*ReplyHeader)(nil),                // 44: hastate.v1.ReplyHeader
-	(*Group)(nil),                      // 45: hastate.v1.Group
-	(*Instance)(nil),                   // 46: hastate.v1.Instance
-	(*Primary)(nil),                    // 47: hastate.v1.Primary
-	(*Drain)(nil),                      // 48: hastate.v1.Drain
-	(*ServerUptime)(nil),               // 49: hastate.v1.ServerUptime
-	(*Spare)(nil),                      // 50: hastate.v1.Spare
-	(ReadLevel)(0),                     // 51: hastate.v1.ReadLevel
-	(*RequestCounts)(nil),              // 52: hastate.v1.RequestCounts
+	(*ClientCertificate)(nil),          // 15: hastate.v1.ClientCertificate
+	(*ListMembersRequest)(nil),         // 16: hastate.v1.ListMembersRequest
+	(*ListMembersResponse)(nil),        // 17: hastate.v1.ListMembersResponse
+	(*AddMemberRequest)(nil),           // 18: hastate.v1.AddMemberRequest
+	(*AddMemberResponse)(nil),          // 19: hastate.v1.AddMemberResponse
+	(*RemoveMemberRequest)(nil),        // 20: hastate.v1.RemoveMemberRequest
+	(*RemoveMemberResponse)(nil),       // 21: hastate.v1.RemoveMemberResponse
+	(*PromoteMemberRequest)(nil),       // 22: hastate.v1.PromoteMemberRequest
+	(*PromoteMemberResponse)(nil),      // 23: hastate.v1.PromoteMemberResponse
+	(*DemoteMemberRequest)(nil),        // 24: hastate.v1.DemoteMemberRequest
+	(*DemoteMemberResponse)(nil),       // 25: hastate.v1.DemoteMemberResponse
+	(*TransferLeadershipRequest)(nil),  // 26: hastate.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 27: hastate.v1.TransferLeadershipResponse
+	(*SaveSnapshotRequest)(nil),        // 28: hastate.v1.SaveSnapshotRequest
+	(*SaveSnapshotResponse)(nil),       // 29: hastate.v1.SaveSnapshotResponse
+	(*RestoreSnapshotRequest)(nil),     // 30: hastate.v1.RestoreSnapshotRequest
+	(*RestoreSnapshotResponse)(nil),    // 31: hastate.v1.RestoreSnapshotResponse
+	(*GateStatus)(nil),                 // 32: hastate.v1.GateStatus
+	(*AppGateStatus)(nil),              // 33: hastate.v1.AppGateStatus
+	(*GateTraffic)(nil),                // 34: hastate.v1.GateTraffic
+	(*OutcomeCount)(nil),               // 35: hastate.v1.OutcomeCount
+	(*GroupTraffic)(nil),               // 36: hastate.v1.GroupTraffic
+	(*GroupLoad)(nil),                  // 37: hastate.v1.GroupLoad
+	(*ServerLoad)(nil),                 // 38: hastate.v1.ServerLoad
+	nil,                                // 39: hastate.v1.FeatureLevels.MembersEntry
+	nil,                                // 40: hastate.v1.StatusResponse.FailingPrimariesEntry
+	nil,                                // 41: hastate.v1.StatusResponse.ProblemSinceUnixMsEntry
+	nil,                                // 42: hastate.v1.FleetRevision.HostDigestsEntry
+	nil,                                // 43: hastate.v1.Standbys.ModesEntry
+	nil,                                // 44: hastate.v1.GateTraffic.ByGroupEntry
+	(*ReplyHeader)(nil),                // 45: hastate.v1.ReplyHeader
+	(*Group)(nil),                      // 46: hastate.v1.Group
+	(*Instance)(nil),                   // 47: hastate.v1.Instance
+	(*Primary)(nil),                    // 48: hastate.v1.Primary
+	(*Drain)(nil),                      // 49: hastate.v1.Drain
+	(*ServerUptime)(nil),               // 50: hastate.v1.ServerUptime
+	(*Spare)(nil),                      // 51: hastate.v1.Spare
+	(ReadLevel)(0),                     // 52: hastate.v1.ReadLevel
+	(*RequestCounts)(nil),              // 53: hastate.v1.RequestCounts
 }
 var file_hastate_v1_cluster_proto_depIdxs = []int32{
-	44, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
-	38, // 1: hastate.v1.FeatureLevels.members:type_name -> hastate.v1.FeatureLevels.MembersEntry
+	45, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
+	39, // 1: hastate.v1.FeatureLevels.members:type_name -> hastate.v1.FeatureLevels.MembersEntry
 	0,  // 2: hastate.v1.Member.role:type_name -> hastate.v1.MemberRole
-	44, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
+	45, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
 	4,  // 4: hastate.v1.StatusResponse.members:type_name -> hastate.v1.Member
-	45, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
-	46, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
-	47, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
-	48, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
+	46, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
+	47, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
+	48, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
+	49, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
 	12, // 9: hastate.v1.StatusResponse.quorum:type_name -> hastate.v1.Quorum
 	13, // 10: hastate.v1.StatusResponse.standbys:type_name -> hastate.v1.Standbys
 	3,  // 11: hastate.v1.StatusResponse.feature_levels:type_name -> hastate.v1.FeatureLevels
 	11, // 12: hastate.v1.StatusResponse.replicas:type_name -> hastate.v1.ReplicaLag
-	31, // 13: hastate.v1.StatusResponse.gates:type_name -> hastate.v1.GateStatus
-	39, // 14: hastate.v1.StatusResponse.failing_primaries:type_name -> hastate.v1.StatusResponse.FailingPrimariesEntry
+	32, // 13: hastate.v1.StatusResponse.gates:type_name -> hastate.v1.GateStatus
+	40, // 14: hastate.v1.StatusResponse.failing_primaries:type_name -> hastate.v1.StatusResponse.FailingPrimariesEntry
 	10, // 15: hastate.v1.StatusResponse.resume_support:type_name -> hastate.v1.ResumeSupport
-	32, // 16: hastate.v1.StatusResponse.app_gates:type_name -> hastate.v1.AppGateStatus
+	33, // 16: hastate.v1.StatusResponse.app_gates:type_name -> hastate.v1.AppGateStatus
 	9,  // 17: hastate.v1.StatusResponse.fleet:type_name -> hastate.v1.FleetRevision
-	49, // 18: hastate.v1.StatusResponse.uptimes:type_name -> hastate.v1.ServerUptime
-	40, // 19: hastate.v1.StatusResponse.problem_since_unix_ms:type_name -> hastate.v1.StatusResponse.ProblemSinceUnixMsEntry
+	50, // 18: hastate.v1.StatusResponse.uptimes:type_name -> hastate.v1.ServerUptime
+	41, // 19: hastate.v1.StatusResponse.problem_since_unix_ms:type_name -> hastate.v1.StatusResponse.ProblemSinceUnixMsEntry
 	8,  // 20: hastate.v1.StatusResponse.problem_details:type_name -> hastate.v1.Problem
-	7,  // 21: hastate.v1.StatusResponse.drained_hosts:type_name -> hastate.v1.DrainedHost
-	8,  // 22: hastate.v1.Problem.related:type_name -> hastate.v1.Problem
-	41, // 23: hastate.v1.FleetRevision.host_digests:type_name -> hastate.v1.FleetRevision.HostDigestsEntry
-	14, // 24: hastate.v1.Standbys.ineligible:type_name -> hastate.v1.IneligibleStandby
-	42, // 25: hastate.v1.Standbys.modes:type_name -> hastate.v1.Standbys.ModesEntry
-	50, // 26: hastate.v1.Standbys.spares:type_name -> hastate.v1.Spare
-	51, // 27: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
-	44, // 28: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
-	4,  // 29: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
-	44, // 30: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	4,  // 31: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
-	44, // 32: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	44, // 33: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	44, // 34: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	44, // 35: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
-	51, // 36: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
-	44, // 37: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
-	33, // 38: hastate.v1.GateStatus.traffic:type_name -> hastate.v1.GateTraffic
-	33, // 39: hastate.v1.AppGateStatus.traffic:type_name -> hastate.v1.GateTraffic
-	52, // 40: hastate.v1.GateTraffic.requests:type_name -> hastate.v1.RequestCounts
-	36, // 41: hastate.v1.GateTraffic.groups:type_name -> hastate.v1.GroupLoad
-	43, // 42: hastate.v1.GateTraffic.by_group:type_name -> hastate.v1.GateTraffic.ByGroupEntry
-	34, // 43: hastate.v1.GateTraffic.outcomes:type_name -> hastate.v1.OutcomeCount
-	52, // 44: hastate.v1.GroupTraffic.requests:type_name -> hastate.v1.RequestCounts
-	37, // 45: hastate.v1.GroupLoad.server:type_name -> hastate.v1.ServerLoad
-	35, // 46: hastate.v1.GateTraffic.ByGroupEntry.value:type_name -> hastate.v1.GroupTraffic
-	5,  // 47: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
-	15, // 48: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
-	17, // 49: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
-	19, // 50: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
-	21, // 51: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
-	23, // 52: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
-	25, // 53: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
-	27, // 54: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
-	29, // 55: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
-	1,  // 56: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
-	6,  // 57: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
-	16, // 58: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
-	18, // 59: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
-	20, // 60: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
-	22, // 61: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
-	24, // 62: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
-	26, // 63: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
-	28, // 64: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
-	30, // 65: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
-	2,  // 66: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
-	57, // [57:67] is the sub-list for method output_type
-	47, // [47:57] is the sub-list for method input_type
-	47, // [47:47] is the sub-list for extension type_name
-	47, // [47:47] is the sub-list for extension extendee
-	0,  // [0:47] is the sub-list for field type_name
+	15, // 21: hastate.v1.StatusResponse.client_certificates:type_name -> hastate.v1.ClientCertificate
+	7,  // 22: hastate.v1.StatusResponse.drained_hosts:type_name -> hastate.v1.DrainedHost
+	8,  // 23: hastate.v1.Problem.related:type_name -> hastate.v1.Problem
+	42, // 24: hastate.v1.FleetRevision.host_digests:type_name -> hastate.v1.FleetRevision.HostDigestsEntry
+	14, // 25: hastate.v1.Standbys.ineligible:type_name -> hastate.v1.IneligibleStandby
+	43, // 26: hastate.v1.Standbys.modes:type_name -> hastate.v1.Standbys.ModesEntry
+	51, // 27: hastate.v1.Standbys.spares:type_name -> hastate.v1.Spare
+	52, // 28: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
+	45, // 29: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
+	4,  // 30: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
+	45, // 31: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	4,  // 32: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
+	45, // 33: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	45, // 34: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	45, // 35: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	45, // 36: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
+	52, // 37: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
+	45, // 38: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
+	34, // 39: hastate.v1.GateStatus.traffic:type_name -> hastate.v1.GateTraffic
+	34, // 40: hastate.v1.AppGateStatus.traffic:type_name -> hastate.v1.GateTraffic
+	53, // 41: hastate.v1.GateTraffic.requests:type_name -> hastate.v1.RequestCounts
+	37, // 42: hastate.v1.GateTraffic.groups:type_name -> hastate.v1.GroupLoad
+	44, // 43: hastate.v1.GateTraffic.by_group:type_name -> hastate.v1.GateTraffic.ByGroupEntry
+	35, // 44: hastate.v1.GateTraffic.outcomes:type_name -> hastate.v1.OutcomeCount
+	53, // 45: hastate.v1.GroupTraffic.requests:type_name -> hastate.v1.RequestCounts
+	38, // 46: hastate.v1.GroupLoad.server:type_name -> hastate.v1.ServerLoad
+	36, // 47: hastate.v1.GateTraffic.ByGroupEntry.value:type_name -> hastate.v1.GroupTraffic
+	5,  // 48: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
+	16, // 49: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
+	18, // 50: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
+	20, // 51: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
+	22, // 52: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
+	24, // 53: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
+	26, // 54: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
+	28, // 55: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
+	30, // 56: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
+	1,  // 57: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
+	6,  // 58: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
+	17, // 59: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
+	19, // 60: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
+	21, // 61: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
+	23, // 62: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
+	25, // 63: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
+	27, // 64: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
+	29, // 65: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
+	31, // 66: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
+	2,  // 67: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
+	58, // [58:68] is the sub-list for method output_type
+	48, // [48:58] is the sub-list for method input_type
+	48, // [48:48] is the sub-list for extension type_name
+	48, // [48:48] is the sub-list for extension extendee
+	0,  // [0:48] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_cluster_proto_init() }
@@ -3241,7 +3389,7 @@ func file_hastate_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_cluster_proto_rawDesc), len(file_hastate_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   43,
+			NumMessages:   44,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

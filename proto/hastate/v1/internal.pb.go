@@ -3029,8 +3029,10 @@ type DrainsResponse struct {
 	ProblemStarts map[string]int64 `protobuf:"bytes,82,rep,name=problem_starts,json=problemStarts,proto3" json:"problem_starts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// The values behind problems. Releases up to 0.6.0 send none.
 	ReportedProblems []*ReportedProblem `protobuf:"bytes,83,rep,name=reported_problems,json=reportedProblems,proto3" json:"reported_problems,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The certificates that clients have presented to this node.
+	ClientCertificates []*ClientCertificate `protobuf:"bytes,85,rep,name=client_certificates,json=clientCertificates,proto3" json:"client_certificates,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *DrainsResponse) Reset() {
@@ -3171,6 +3173,13 @@ func (x *DrainsResponse) GetProblemStarts() map[string]int64 {
 func (x *DrainsResponse) GetReportedProblems() []*ReportedProblem {
 	if x != nil {
 		return x.ReportedProblems
+	}
+	return nil
+}
+
+func (x *DrainsResponse) GetClientCertificates() []*ClientCertificate {
+	if x != nil {
+		return x.ClientCertificates
 	}
 	return nil
 }
@@ -3774,7 +3783,7 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"Z\n" +
 	"\rDrainsRequest\x12!\n" +
 	"\fcheck_routes\x18\x01 \x01(\bR\vcheckRoutes\x12&\n" +
-	"\x0fevents_of_group\x18P \x01(\tR\reventsOfGroup\"\x87\t\n" +
+	"\x0fevents_of_group\x18P \x01(\tR\reventsOfGroup\"\xd7\t\n" +
 	"\x0eDrainsResponse\x12)\n" +
 	"\x06drains\x18\x01 \x03(\v2\x11.hastate.v1.DrainR\x06drains\x124\n" +
 	"\tcancelled\x18\x02 \x03(\v2\x16.hastate.v1.TransitionR\tcancelled\x12\x1a\n" +
@@ -3794,7 +3803,8 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\auptimes\x18P \x03(\v2\x18.hastate.v1.ServerUptimeR\auptimes\x12<\n" +
 	"\rserver_events\x18Q \x03(\v2\x17.hastate.v1.ServerEventR\fserverEvents\x12T\n" +
 	"\x0eproblem_starts\x18R \x03(\v2-.hastate.v1.DrainsResponse.ProblemStartsEntryR\rproblemStarts\x12H\n" +
-	"\x11reported_problems\x18S \x03(\v2\x1b.hastate.v1.ReportedProblemR\x10reportedProblems\x1aZ\n" +
+	"\x11reported_problems\x18S \x03(\v2\x1b.hastate.v1.ReportedProblemR\x10reportedProblems\x12N\n" +
+	"\x13client_certificates\x18U \x03(\v2\x1d.hastate.v1.ClientCertificateR\x12clientCertificates\x1aZ\n" +
 	"\x0fCandidatesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x121\n" +
 	"\x05value\x18\x02 \x01(\v2\x1b.hastate.v1.CanvassResponseR\x05value:\x028\x01\x1aD\n" +
@@ -3922,9 +3932,10 @@ var file_hastate_v1_internal_proto_goTypes = []any{
 	(*AppGateStatus)(nil),           // 59: hastate.v1.AppGateStatus
 	(*ServerUptime)(nil),            // 60: hastate.v1.ServerUptime
 	(*ServerEvent)(nil),             // 61: hastate.v1.ServerEvent
-	(*Problem)(nil),                 // 62: hastate.v1.Problem
-	(*Command)(nil),                 // 63: hastate.v1.Command
-	(*Result)(nil),                  // 64: hastate.v1.Result
+	(*ClientCertificate)(nil),       // 62: hastate.v1.ClientCertificate
+	(*Problem)(nil),                 // 63: hastate.v1.Problem
+	(*Command)(nil),                 // 64: hastate.v1.Command
+	(*Result)(nil),                  // 65: hastate.v1.Result
 }
 var file_hastate_v1_internal_proto_depIdxs = []int32{
 	0,  // 0: hastate.v1.RaftLog.type:type_name -> hastate.v1.RaftLogType
@@ -3967,51 +3978,52 @@ var file_hastate_v1_internal_proto_depIdxs = []int32{
 	61, // 37: hastate.v1.DrainsResponse.server_events:type_name -> hastate.v1.ServerEvent
 	48, // 38: hastate.v1.DrainsResponse.problem_starts:type_name -> hastate.v1.DrainsResponse.ProblemStartsEntry
 	40, // 39: hastate.v1.DrainsResponse.reported_problems:type_name -> hastate.v1.ReportedProblem
-	62, // 40: hastate.v1.ReportedProblem.problem:type_name -> hastate.v1.Problem
-	63, // 41: hastate.v1.ForwardRequest.Item.command:type_name -> hastate.v1.Command
-	64, // 42: hastate.v1.ForwardResponse.Item.result:type_name -> hastate.v1.Result
-	29, // 43: hastate.v1.DrainsResponse.CandidatesEntry.value:type_name -> hastate.v1.CanvassResponse
-	5,  // 44: hastate.v1.RaftService.Heartbeat:input_type -> hastate.v1.HeartbeatRequest
-	3,  // 45: hastate.v1.RaftService.AppendEntries:input_type -> hastate.v1.AppendEntriesRequest
-	7,  // 46: hastate.v1.RaftService.AppendPipeline:input_type -> hastate.v1.AppendPipelineRequest
-	9,  // 47: hastate.v1.RaftService.RequestVote:input_type -> hastate.v1.RequestVoteRequest
-	11, // 48: hastate.v1.RaftService.RequestPreVote:input_type -> hastate.v1.RequestPreVoteRequest
-	13, // 49: hastate.v1.RaftService.TimeoutNow:input_type -> hastate.v1.TimeoutNowRequest
-	15, // 50: hastate.v1.RaftService.InstallSnapshot:input_type -> hastate.v1.InstallSnapshotRequest
-	18, // 51: hastate.v1.PeerService.Hello:input_type -> hastate.v1.HelloRequest
-	22, // 52: hastate.v1.PeerService.Join:input_type -> hastate.v1.JoinRequest
-	24, // 53: hastate.v1.PeerService.Forward:input_type -> hastate.v1.ForwardRequest
-	26, // 54: hastate.v1.PeerService.ReadIndex:input_type -> hastate.v1.ReadIndexRequest
-	28, // 55: hastate.v1.PeerService.Canvass:input_type -> hastate.v1.CanvassRequest
-	30, // 56: hastate.v1.PeerService.Nominate:input_type -> hastate.v1.NominateRequest
-	32, // 57: hastate.v1.PeerService.Granted:input_type -> hastate.v1.GrantedRequest
-	34, // 58: hastate.v1.PeerService.Fence:input_type -> hastate.v1.FenceRequest
-	36, // 59: hastate.v1.PeerService.CancelDrain:input_type -> hastate.v1.CancelDrainRequest
-	38, // 60: hastate.v1.PeerService.Drains:input_type -> hastate.v1.DrainsRequest
-	41, // 61: hastate.v1.GateHealthService.ReportHealth:input_type -> hastate.v1.ReportHealthRequest
-	6,  // 62: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
-	4,  // 63: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
-	8,  // 64: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
-	10, // 65: hastate.v1.RaftService.RequestVote:output_type -> hastate.v1.RequestVoteResponse
-	12, // 66: hastate.v1.RaftService.RequestPreVote:output_type -> hastate.v1.RequestPreVoteResponse
-	14, // 67: hastate.v1.RaftService.TimeoutNow:output_type -> hastate.v1.TimeoutNowResponse
-	17, // 68: hastate.v1.RaftService.InstallSnapshot:output_type -> hastate.v1.InstallSnapshotResponse
-	21, // 69: hastate.v1.PeerService.Hello:output_type -> hastate.v1.HelloResponse
-	23, // 70: hastate.v1.PeerService.Join:output_type -> hastate.v1.JoinResponse
-	25, // 71: hastate.v1.PeerService.Forward:output_type -> hastate.v1.ForwardResponse
-	27, // 72: hastate.v1.PeerService.ReadIndex:output_type -> hastate.v1.ReadIndexResponse
-	29, // 73: hastate.v1.PeerService.Canvass:output_type -> hastate.v1.CanvassResponse
-	31, // 74: hastate.v1.PeerService.Nominate:output_type -> hastate.v1.NominateResponse
-	33, // 75: hastate.v1.PeerService.Granted:output_type -> hastate.v1.GrantedResponse
-	35, // 76: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
-	37, // 77: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
-	39, // 78: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
-	42, // 79: hastate.v1.GateHealthService.ReportHealth:output_type -> hastate.v1.ReportHealthResponse
-	62, // [62:80] is the sub-list for method output_type
-	44, // [44:62] is the sub-list for method input_type
-	44, // [44:44] is the sub-list for extension type_name
-	44, // [44:44] is the sub-list for extension extendee
-	0,  // [0:44] is the sub-list for field type_name
+	62, // 40: hastate.v1.DrainsResponse.client_certificates:type_name -> hastate.v1.ClientCertificate
+	63, // 41: hastate.v1.ReportedProblem.problem:type_name -> hastate.v1.Problem
+	64, // 42: hastate.v1.ForwardRequest.Item.command:type_name -> hastate.v1.Command
+	65, // 43: hastate.v1.ForwardResponse.Item.result:type_name -> hastate.v1.Result
+	29, // 44: hastate.v1.DrainsResponse.CandidatesEntry.value:type_name -> hastate.v1.CanvassResponse
+	5,  // 45: hastate.v1.RaftService.Heartbeat:input_type -> hastate.v1.HeartbeatRequest
+	3,  // 46: hastate.v1.RaftService.AppendEntries:input_type -> hastate.v1.AppendEntriesRequest
+	7,  // 47: hastate.v1.RaftService.AppendPipeline:input_type -> hastate.v1.AppendPipelineRequest
+	9,  // 48: hastate.v1.RaftService.RequestVote:input_type -> hastate.v1.RequestVoteRequest
+	11, // 49: hastate.v1.RaftService.RequestPreVote:input_type -> hastate.v1.RequestPreVoteRequest
+	13, // 50: hastate.v1.RaftService.TimeoutNow:input_type -> hastate.v1.TimeoutNowRequest
+	15, // 51: hastate.v1.RaftService.InstallSnapshot:input_type -> hastate.v1.InstallSnapshotRequest
+	18, // 52: hastate.v1.PeerService.Hello:input_type -> hastate.v1.HelloRequest
+	22, // 53: hastate.v1.PeerService.Join:input_type -> hastate.v1.JoinRequest
+	24, // 54: hastate.v1.PeerService.Forward:input_type -> hastate.v1.ForwardRequest
+	26, // 55: hastate.v1.PeerService.ReadIndex:input_type -> hastate.v1.ReadIndexRequest
+	28, // 56: hastate.v1.PeerService.Canvass:input_type -> hastate.v1.CanvassRequest
+	30, // 57: hastate.v1.PeerService.Nominate:input_type -> hastate.v1.NominateRequest
+	32, // 58: hastate.v1.PeerService.Granted:input_type -> hastate.v1.GrantedRequest
+	34, // 59: hastate.v1.PeerService.Fence:input_type -> hastate.v1.FenceRequest
+	36, // 60: hastate.v1.PeerService.CancelDrain:input_type -> hastate.v1.CancelDrainRequest
+	38, // 61: hastate.v1.PeerService.Drains:input_type -> hastate.v1.DrainsRequest
+	41, // 62: hastate.v1.GateHealthService.ReportHealth:input_type -> hastate.v1.ReportHealthRequest
+	6,  // 63: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
+	4,  // 64: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
+	8,  // 65: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
+	10, // 66: hastate.v1.RaftService.RequestVote:output_type -> hastate.v1.RequestVoteResponse
+	12, // 67: hastate.v1.RaftService.RequestPreVote:output_type -> hastate.v1.RequestPreVoteResponse
+	14, // 68: hastate.v1.RaftService.TimeoutNow:output_type -> hastate.v1.TimeoutNowResponse
+	17, // 69: hastate.v1.RaftService.InstallSnapshot:output_type -> hastate.v1.InstallSnapshotResponse
+	21, // 70: hastate.v1.PeerService.Hello:output_type -> hastate.v1.HelloResponse
+	23, // 71: hastate.v1.PeerService.Join:output_type -> hastate.v1.JoinResponse
+	25, // 72: hastate.v1.PeerService.Forward:output_type -> hastate.v1.ForwardResponse
+	27, // 73: hastate.v1.PeerService.ReadIndex:output_type -> hastate.v1.ReadIndexResponse
+	29, // 74: hastate.v1.PeerService.Canvass:output_type -> hastate.v1.CanvassResponse
+	31, // 75: hastate.v1.PeerService.Nominate:output_type -> hastate.v1.NominateResponse
+	33, // 76: hastate.v1.PeerService.Granted:output_type -> hastate.v1.GrantedResponse
+	35, // 77: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
+	37, // 78: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
+	39, // 79: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
+	42, // 80: hastate.v1.GateHealthService.ReportHealth:output_type -> hastate.v1.ReportHealthResponse
+	63, // [63:81] is the sub-list for method output_type
+	45, // [45:63] is the sub-list for method input_type
+	45, // [45:45] is the sub-list for extension type_name
+	45, // [45:45] is the sub-list for extension extendee
+	0,  // [0:45] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_internal_proto_init() }

@@ -29,6 +29,7 @@ from ._errors import (
     Unavailable,
     from_rpc,
 )
+from ._expiry import expiry_of
 from ._steps import Backoff, Signal, Steps, Stream, Wait
 from ._target import TLS, Target
 from .v1 import cluster_pb2
@@ -161,6 +162,8 @@ class Pool:
         causes = "; ".join(map(str, failures.values())) or "the request was not sent"
         if failures and not (kind or self._cluster or self._has_certificate):  # gRPC reports only a closed socket
             causes += " (if the nodes use TLS, pass a context, or tls with a client certificate)"
+        if self._tls and (expired := expiry_of(self._tls)):  # gRPC reports only a closed socket
+            causes = f"{expired}: {causes}"
         raise (kind or Unavailable)(f"timed out after {attempts} attempts: {causes}")
 
     def follow(
