@@ -373,6 +373,35 @@ func TestCertificate_EndsSoon(t *testing.T) {
 	}
 }
 
+// A certificate is a warning from 30 days ahead, and a problem from 7. The gate has the same file.
+func TestCertificate_IsNamedOnceBeforeItEnds(t *testing.T) {
+	t.Parallel()
+	const day = 24 * time.Hour
+	for _, want := range []struct {
+		left               time.Duration
+		warnings, problems int
+	}{{31 * day, 0, 0}, {29 * day, 1, 0}, {6 * day, 0, 1}} {
+		dir := t.TempDir()
+		files := CertificateFiles{Cert: filepath.Join(dir, "cert"), Key: filepath.Join(dir, "key")}
+		cert := issueFrom(t, nil, 1, -300*day, want.left)
+		writes(t, files.Cert, cert.certPEM())
+		writes(t, files.Key, cert.keyPEM(t))
+		c, err := OpenCertificate(files, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		cfg := single(t.TempDir())
+		cfg.Certificates = []*Certificate{c, c}
+		n := opens(t, cfg)
+		warnings := strings.Join(holders{n}.Drains().GetWarnings(), "\n")
+		problems := strings.Join(n.Problems(), "\n")
+		if strings.Count(warnings, files.Cert) != want.warnings ||
+			strings.Count(problems, files.Cert) != want.problems {
+			t.Errorf("with %v left, got the warnings %q and the problems %q", want.left, warnings, problems)
+		}
+	}
+}
+
 // The gate shows its clients the new certificate, and other gates are told its hash.
 func TestCertificate_OfTheGate(t *testing.T) {
 	t.Parallel()

@@ -36,7 +36,10 @@ func (n *Node) problems() []problem.Problem {
 	for _, c := range n.cfg.Certificates {
 		for _, p := range withCode(problem.CertificateInvalid, strings.Join(c.Problems(), "; ")) {
 			p.Item = c.loaded.Name()
-			problems = append(problems, p)
+			isSame := func(other problem.Problem) bool { return other.Evidence == p.Evidence }
+			if !slices.ContainsFunc(problems, isSame) { // the gate may have the same file
+				problems = append(problems, p)
+			}
 		}
 	}
 	return problems
