@@ -93,6 +93,8 @@ func (c Cluster) affects(p Problem, s Subject) bool {
 		return c.machine(p.Subject) == c.machine(s)
 	case p.Code == LinkCut:
 		return s.Node == p.Node || s.Node == p.Item
+	case p.Code == CertificateExpired: // it has only the group that the certificate is for
+		return p.Group != "" && p.Group == s.Group
 	}
 	return p.Node == s.Node && (p.Group == "" || p.Group == s.Group)
 }

@@ -72,6 +72,14 @@ func TestFold(t *testing.T) {
 			},
 			[]Code{ServerCrashLoop},
 		},
+		"a stateful server's expired certificate": {
+			[]Problem{atServer(PrimaryFailing, "a-chat"), inGroup(CertificateExpired, "chat")},
+			[]Code{CertificateExpired},
+		},
+		"another client's expired certificate": {
+			[]Problem{atServer(PrimaryFailing, "a-chat"), {Code: CertificateExpired}},
+			[]Code{CertificateExpired, PrimaryFailing},
+		},
 		"a server does not explain another model's trouble": {
 			[]Problem{atServer(ServerCrashLoop, "b-chat"), inGroup(NoStandby, "code")},
 			[]Code{ServerCrashLoop, NoStandby},
