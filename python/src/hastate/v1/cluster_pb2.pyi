@@ -92,7 +92,7 @@ class StatusRequest(_message.Message):
     def __init__(self, with_hash: _Optional[bool] = ..., ask_others: _Optional[bool] = ..., only_leader: _Optional[bool] = ...) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("header", "raft_state", "leader_id", "leader_address", "last_log_index", "commit_index", "applied_index", "leader_contact_ms", "state_hash", "members", "groups", "instances", "primaries", "version", "uptime_ms", "profile", "problems", "hash_index", "leader_known", "drains", "quorum", "standbys", "feature_levels", "warnings", "replicas", "gates", "failing_primaries", "resume_support", "app_gates", "fleet", "uptimes", "problem_since_unix_ms", "problem_details", "drained_hosts")
+    __slots__ = ("header", "raft_state", "leader_id", "leader_address", "last_log_index", "commit_index", "applied_index", "leader_contact_ms", "state_hash", "members", "groups", "instances", "primaries", "version", "uptime_ms", "profile", "problems", "hash_index", "leader_known", "drains", "quorum", "standbys", "feature_levels", "warnings", "replicas", "gates", "failing_primaries", "resume_support", "app_gates", "fleet", "uptimes", "problem_since_unix_ms", "problem_details", "client_certificates", "drained_hosts")
     class FailingPrimariesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -140,6 +140,7 @@ class StatusResponse(_message.Message):
     UPTIMES_FIELD_NUMBER: _ClassVar[int]
     PROBLEM_SINCE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
     PROBLEM_DETAILS_FIELD_NUMBER: _ClassVar[int]
+    CLIENT_CERTIFICATES_FIELD_NUMBER: _ClassVar[int]
     DRAINED_HOSTS_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.ReplyHeader
     raft_state: str
@@ -174,8 +175,9 @@ class StatusResponse(_message.Message):
     uptimes: _containers.RepeatedCompositeFieldContainer[_group_pb2.ServerUptime]
     problem_since_unix_ms: _containers.ScalarMap[str, int]
     problem_details: _containers.RepeatedCompositeFieldContainer[Problem]
+    client_certificates: _containers.RepeatedCompositeFieldContainer[ClientCertificate]
     drained_hosts: _containers.RepeatedCompositeFieldContainer[DrainedHost]
-    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., raft_state: _Optional[str] = ..., leader_id: _Optional[str] = ..., leader_address: _Optional[str] = ..., last_log_index: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., leader_contact_ms: _Optional[int] = ..., state_hash: _Optional[str] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[_group_pb2.Group, _Mapping]]] = ..., instances: _Optional[_Iterable[_Union[_group_pb2.Instance, _Mapping]]] = ..., primaries: _Optional[_Iterable[_Union[_group_pb2.Primary, _Mapping]]] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., profile: _Optional[str] = ..., problems: _Optional[_Iterable[str]] = ..., hash_index: _Optional[int] = ..., leader_known: _Optional[bool] = ..., drains: _Optional[_Iterable[_Union[_group_pb2.Drain, _Mapping]]] = ..., quorum: _Optional[_Union[Quorum, _Mapping]] = ..., standbys: _Optional[_Iterable[_Union[Standbys, _Mapping]]] = ..., feature_levels: _Optional[_Union[FeatureLevels, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ..., replicas: _Optional[_Iterable[_Union[ReplicaLag, _Mapping]]] = ..., gates: _Optional[_Iterable[_Union[GateStatus, _Mapping]]] = ..., failing_primaries: _Optional[_Mapping[str, str]] = ..., resume_support: _Optional[_Iterable[_Union[ResumeSupport, _Mapping]]] = ..., app_gates: _Optional[_Iterable[_Union[AppGateStatus, _Mapping]]] = ..., fleet: _Optional[_Union[FleetRevision, _Mapping]] = ..., uptimes: _Optional[_Iterable[_Union[_group_pb2.ServerUptime, _Mapping]]] = ..., problem_since_unix_ms: _Optional[_Mapping[str, int]] = ..., problem_details: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ..., drained_hosts: _Optional[_Iterable[_Union[DrainedHost, _Mapping]]] = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., raft_state: _Optional[str] = ..., leader_id: _Optional[str] = ..., leader_address: _Optional[str] = ..., last_log_index: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., leader_contact_ms: _Optional[int] = ..., state_hash: _Optional[str] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[_group_pb2.Group, _Mapping]]] = ..., instances: _Optional[_Iterable[_Union[_group_pb2.Instance, _Mapping]]] = ..., primaries: _Optional[_Iterable[_Union[_group_pb2.Primary, _Mapping]]] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., profile: _Optional[str] = ..., problems: _Optional[_Iterable[str]] = ..., hash_index: _Optional[int] = ..., leader_known: _Optional[bool] = ..., drains: _Optional[_Iterable[_Union[_group_pb2.Drain, _Mapping]]] = ..., quorum: _Optional[_Union[Quorum, _Mapping]] = ..., standbys: _Optional[_Iterable[_Union[Standbys, _Mapping]]] = ..., feature_levels: _Optional[_Union[FeatureLevels, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ..., replicas: _Optional[_Iterable[_Union[ReplicaLag, _Mapping]]] = ..., gates: _Optional[_Iterable[_Union[GateStatus, _Mapping]]] = ..., failing_primaries: _Optional[_Mapping[str, str]] = ..., resume_support: _Optional[_Iterable[_Union[ResumeSupport, _Mapping]]] = ..., app_gates: _Optional[_Iterable[_Union[AppGateStatus, _Mapping]]] = ..., fleet: _Optional[_Union[FleetRevision, _Mapping]] = ..., uptimes: _Optional[_Iterable[_Union[_group_pb2.ServerUptime, _Mapping]]] = ..., problem_since_unix_ms: _Optional[_Mapping[str, int]] = ..., problem_details: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ..., client_certificates: _Optional[_Iterable[_Union[ClientCertificate, _Mapping]]] = ..., drained_hosts: _Optional[_Iterable[_Union[DrainedHost, _Mapping]]] = ...) -> None: ...
 
 class DrainedHost(_message.Message):
     __slots__ = ("host", "node_ids", "by", "since_unix_ms")
@@ -304,6 +306,30 @@ class IneligibleStandby(_message.Message):
     reason: str
     off_site: bool
     def __init__(self, node_id: _Optional[str] = ..., reason: _Optional[str] = ..., off_site: _Optional[bool] = ...) -> None: ...
+
+class ClientCertificate(_message.Message):
+    __slots__ = ("id", "name", "role", "groups", "ca_id", "address", "expires_unix_ms", "unused_ms", "expiring", "rejected")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    ROLE_FIELD_NUMBER: _ClassVar[int]
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    CA_ID_FIELD_NUMBER: _ClassVar[int]
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    UNUSED_MS_FIELD_NUMBER: _ClassVar[int]
+    EXPIRING_FIELD_NUMBER: _ClassVar[int]
+    REJECTED_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    name: str
+    role: str
+    groups: _containers.RepeatedScalarFieldContainer[str]
+    ca_id: str
+    address: str
+    expires_unix_ms: int
+    unused_ms: int
+    expiring: bool
+    rejected: bool
+    def __init__(self, id: _Optional[str] = ..., name: _Optional[str] = ..., role: _Optional[str] = ..., groups: _Optional[_Iterable[str]] = ..., ca_id: _Optional[str] = ..., address: _Optional[str] = ..., expires_unix_ms: _Optional[int] = ..., unused_ms: _Optional[int] = ..., expiring: _Optional[bool] = ..., rejected: _Optional[bool] = ...) -> None: ...
 
 class ListMembersRequest(_message.Message):
     __slots__ = ("level",)
