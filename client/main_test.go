@@ -52,13 +52,14 @@ func TestImports(t *testing.T) {
 	}
 	const ours = "github.com/hastate/hastate"
 	allowed := map[string]bool{
-		ours:                             true,
-		ours + "/client":                 true,
-		ours + "/internal/security/auth": true,
-		ours + "/internal/base/clock":    true,
-		ours + "/internal/base/retry":    true,
-		ours + "/internal/base/sockets":  true,
-		ours + "/proto/hastate/v1":       true,
+		ours:                               true,
+		ours + "/client":                   true,
+		ours + "/internal/security/auth":   true,
+		ours + "/internal/security/expiry": true,
+		ours + "/internal/base/clock":      true,
+		ours + "/internal/base/retry":      true,
+		ours + "/internal/base/sockets":    true,
+		ours + "/proto/hastate/v1":         true,
 	}
 	for _, pkg := range strings.Fields(string(out)) {
 		if strings.HasPrefix(pkg, ours) && !allowed[pkg] {

@@ -149,7 +149,8 @@ func TestProduction_TeamTakesTurns(t *testing.T) {
 	step("bob", pull+addKey("web")+applyNow+push)
 	s.expect(op, as("ann", applyNow), 1, "would undo what bob has applied")
 	step("ann", pull+addKey("batch")+applyNow+push)
-	step("bob", pull+applyDry+" && hactl logs chat >/dev/null && cmp prod/client-key-batch ../ann/prod/client-key-batch")
+	step("bob", pull+applyDry+" && hactl logs chat >/dev/null")
+	step("bob", "cmp prod/client-key-batch ../ann/prod/client-key-batch")
 	for _, host := range s.hosts {
 		s.expect(host, "hactl status", 0, "2 of 2 serving")
 	}
@@ -162,8 +163,13 @@ func TestProduction_TeamTakesTurns(t *testing.T) {
 	for _, kept := range []string{"ann-kept", "bob-kept"} {
 		s.on(op, "hactl cert issue forged --role admin --dir "+kept+"/prod")
 		for _, cert := range []string{"admin", "forged", "10.0.0.1/10.0.0.1"} {
-			s.expect(op, fmt.Sprintf("cd %s/prod; ! hactl status --endpoints 10.0.0.1:7001,10.0.0.2:7001,10.0.0.3:7001 "+
-				"--tls-ca ca.pem --tls-cert %s.pem --tls-key %[2]s.key", kept, cert), 0, "refuses the certificate")
+			s.expect(
+				op,
+				fmt.Sprintf("cd %s/prod; ! hactl status --endpoints 10.0.0.1:7001,10.0.0.2:7001,10.0.0.3:7001 "+
+					"--tls-ca ca.pem --tls-cert %s.pem --tls-key %[2]s.key", kept, cert),
+				0,
+				"refuses the certificate",
+			)
 		}
 	}
 
@@ -235,14 +241,21 @@ func TestProduction_TeamExpires(t *testing.T) {
 	expire := func(name, flags, install string) {
 		t.Helper()
 		which := `the certificate "` + name + `"`
-		s.on(op, "mkdir -p short && cp prod/ca.* short/ && hactl cert issue "+name+" --valid-for 60s --dir short "+flags)
+		s.on(
+			op,
+			"mkdir -p short && cp prod/ca.* short/ && hactl cert issue "+name+" --valid-for 60s --dir short "+flags,
+		)
 		s.on(op, install)
 		s.await(op, note+"; hactl status | grep '^warning: "+which+"'", "expires on")
 		s.await(op, note+" >/dev/null; hactl status | grep '^problem: "+which+"'", "so the nodes reject it")
 		s.expect(op, note, 0, name, "expired on")
 		t.Log(s.on(op, note+"; hactl status"))
 	}
-	expire("notes", "--role app --group notes", "for host in 10.0.0.1 10.0.0.2; do for file in notes.key notes.pem; do "+
-		"ssh $host sudo tee /etc/hanode/notes-1/$file <short/$file >/dev/null; done; done; hactl restart notes --yes")
+	expire(
+		"notes",
+		"--role app --group notes",
+		"for host in 10.0.0.1 10.0.0.2; do for file in notes.key notes.pem; do "+
+			"ssh $host sudo tee /etc/hanode/notes-1/$file <short/$file >/dev/null; done; done; hactl restart notes --yes",
+	)
 	expire("shop", "--role gate", "for end in key pem; do sudo cp short/shop.$end /etc/hanode-gate/gate.$end; done")
 }
