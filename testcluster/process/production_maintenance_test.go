@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"strconv"
 	"strings"
 	"testing"
 )
@@ -199,6 +200,39 @@ func TestProduction_MaintenanceHostAway(t *testing.T) {
 	s.converge("")
 	load.proceed()
 	load.stop()
+
+	// A server that returns with an old command gets no requests.
+	s.powerOff(2)
+	s.await(op, "hactl status", "host-unreachable")
+	s.edit(`s/ROUND: "0"/ROUND: "1"/`)
+	s.expect(op, applyNow+" --force", 1, "10.0.0.2 is unreachable")
+	s.must(s.run("boot", "2"))
+	s.await(op, "hactl status -o wide", "away during an apply that changed this server")
+	if tokens := s.tokensOfBurst(2); tokens >= burstTokens {
+		t.Errorf("the old server has generated %d tokens", tokens)
+	}
+	s.converge("")
+	if tokens := s.tokensOfBurst(2); tokens < burstTokens {
+		t.Errorf("after the apply, the server has generated only %d tokens", tokens)
+	}
+}
+
+// burstTokens is the length of a response in tokensOfBurst. The canaries together are shorter.
+const burstTokens = 200
+
+// tokensOfBurst sends many requests at once, and returns how many tokens a host's server of chat has
+// generated since its start.
+func (s *site) tokensOfBurst(host int) int {
+	s.on(operatorHost, fmt.Sprintf(`seq 16 | xargs -P 16 -I{} curl -fsS -o /dev/null 127.0.0.1:7080/v1/completions `+
+		`-H "Authorization: Bearer $(cat prod/client-key)" `+
+		`--json '{"model": "chat", "prompt": "{} stories", "max_tokens": %d}'`, burstTokens))
+	count := s.on(host, `address=$(pgrep -af '^/opt/fakeengine.* chat' | sed -E 's/.* -http ([^ ]+).*/\1/')
+		curl -fsS $address/metrics | awk '/^vllm:generation_tokens_total/ {printf "%d", $NF}'`)
+	tokens, err := strconv.Atoi(count)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return tokens
 }
 
 func TestProduction_MaintenanceCheck(t *testing.T) {

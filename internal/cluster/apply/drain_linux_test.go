@@ -200,6 +200,11 @@ func TestHostAway_ReturnsWithOldWeights(t *testing.T) {
 				if takesRequests(status, findServer(status, "chat", "10.0.0.2-chat-1")) {
 					t.Error("the server with the old weights takes requests")
 				}
+				reason := "away during an apply that changed this server"
+				if name == "version" {
+					reason = "the group wants"
+				}
+				expectText(t, status.GetStandbys(), reason)
 				expectText(t, problem.Of(status), "fleet-config-differs")
 				must(t, s.apply(t.Context(), file("v2")))
 				s.settle()
