@@ -13,11 +13,15 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// drainedHosts returns those of the members' hosts that "hactl host drain" has marked.
-func (s *Services) drainedHosts(members []*pb.Member) (hosts []*pb.DrainedHost) {
+func (s *Services) drainMarks() revision.Drained {
 	// A failing disk is a problem of its own.
 	record, _, _ := s.cfg.State.Session(auth.FleetGroup, revision.DrainedSession)
-	marks := revision.ParseDrained(record.GetValue())
+	return revision.ParseDrained(record.GetValue())
+}
+
+// drainedHosts returns those of the members' hosts that "hactl host drain" has marked.
+func (s *Services) drainedHosts(members []*pb.Member) (hosts []*pb.DrainedHost) {
+	marks := s.drainMarks()
 	hostOf := map[string]string{}
 	for _, m := range members {
 		hostOf[m.GetNodeId()], _, _ = net.SplitHostPort(m.GetAddress()) // addresses are validated when members join

@@ -36,6 +36,13 @@ func (s *Services) addRevision(res *pb.StatusResponse, there surroundings) (prob
 		problems = append(problems, compareVersion(res, group, last, stored.Versions[group.GetName()])...)
 	}
 	dropAdviceToRegister(res, stored.Versions)
+
+	// A drained host may be off on purpose, so its old files are a problem only once it responds.
+	drained := s.drainMarks()
+	stored.Pending = slices.DeleteFunc(stored.Pending, func(id string) bool {
+		_, marked := drained[id]
+		return marked
+	})
 	problems = append(problems, compareRevisions(res, stored, running)...)
 	if lock, _, _ := s.cfg.State.Session(auth.FleetGroup, revision.LockSession); lock != nil {
 		adviseToWait(problems)

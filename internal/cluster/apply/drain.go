@@ -224,11 +224,15 @@ func Resume(ctx context.Context, options Options, name string, timeout time.Dura
 		}
 	}
 
+	errOldFiles := fmt.Errorf("%s was away during an apply, and has old files", h.Address)
+	hasOldFiles := func() bool { return slices.Contains(r.recorded.OldFiles, h.ID) }
+	// Apply leaves a drained host out if its own node has a server, so such a host must start first.
+	canGetFiles := h.wanted.ServerConfig("").Group == ""
+
 	// The cluster may have no quorum until this host is back.
-	if r.connect(ctx, 0) == nil && slices.Contains(r.recorded.OldFiles, h.ID) && !r.Force &&
-		h.wanted.ServerConfig("").Group == "" {
+	if r.connect(ctx, 0) == nil && hasOldFiles() && canGetFiles && !r.Force {
 		return Error{
-			Cause:  fmt.Errorf("%s was away during an apply, and has old files", h.Address),
+			Cause:  errOldFiles,
 			Advice: "nothing was done: run 'hactl apply' when ssh reaches it, and then resume again",
 		}
 	}
@@ -240,9 +244,16 @@ func Resume(ctx context.Context, options Options, name string, timeout time.Dura
 			return stillDrained(fmt.Errorf("the cluster does not respond: %w", err))
 		}
 	}
-	err = r.awaitStatus(ctx, settleTimeout, func(status *pb.StatusResponse) error { return checkBack(status, h) })
-	if err != nil && !r.Force {
-		return stillDrained(err)
+	switch {
+	case hasOldFiles() && r.Force:
+		r.report("warning: " + errOldFiles.Error() + ": run 'hactl apply'")
+	case hasOldFiles():
+		return Error{Cause: errOldFiles, Advice: "its nodes run again: run 'hactl apply', and then resume again"}
+	default:
+		err := r.awaitStatus(ctx, settleTimeout, func(status *pb.StatusResponse) error { return checkBack(status, h) })
+		if err != nil && !r.Force {
+			return stillDrained(err)
+		}
 	}
 	return r.markDrained(ctx, h.ID, false)
 }

@@ -110,6 +110,32 @@ func TestDrain_SurvivesRebootAndApply(t *testing.T) {
 	})
 }
 
+func TestDrain_HostMissesAnApply(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t)
+		file := chatFile("v1", "")
+		must(t, s.apply(t.Context(), file))
+		must(t, s.drain(file, "10.0.0.1"))
+		boot := s.powerOff("10.0.0.1")
+		file += "keys: {default: client-key, team: client-key-team}\n"
+		must(t, s.apply(t.Context(), file))
+		if problems := s.inspect(file).status.GetProblems(); len(problems) > 0 {
+			t.Errorf("while the drained host is off: %q", problems)
+		}
+
+		boot()
+		expectText(t, problem.Of(s.inspect(file).status), "fleet-config-differs")
+		expectText(t, s.resume(file, "10.0.0.1"), "has old files")
+		forced := s.options(file)
+		forced.Force = true
+		must(t, Resume(t.Context(), forced, "10.0.0.1", time.Minute))
+		expectText(t, s.progress, "has old files: run 'hactl apply'")
+		must(t, s.apply(t.Context(), file))
+		s.settle()
+		s.expectConverged(file, "v1", 2)
+	})
+}
+
 func TestDrain_RefusesTheLastServerUnlessForced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
