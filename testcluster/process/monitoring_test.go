@@ -80,7 +80,7 @@ func TestMonitoring_Prometheus(t *testing.T) {
 		})
 	}
 	// Unit tests cannot tell that a rule names a metric that does not exist.
-	notHere := regexp.MustCompile(`^hastate_(cluster|child_failed|node_drained|certificate_expires_seconds)$`)
+	notHere := regexp.MustCompile(`^hastate_(cluster|child_failed|node_drained|(client_)?certificate_expir\w+)$`)
 	for _, name := range regexp.MustCompile(`hastate_\w+`).FindAllString(read(t, monitoringDir+"alerts.yaml"), -1) {
 		if !notHere.MatchString(name) {
 			prom.await("last_over_time(" + name + "[5m])")
