@@ -32,6 +32,7 @@ func (c Config) trackerConfig() tracker.Config {
 		TrustsCanary: c.Canary.Path != "" || c.Server != nil || servers.Of(c.Kind).Generic,
 		SmallCache:   !servers.Of(c.Kind).PagedCache,
 		Gated:        c.Work != nil && c.Fence == FenceGate,
+		IdleIsSet:    c.Stall.Idle != 0,
 	}
 }
 

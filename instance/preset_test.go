@@ -192,7 +192,7 @@ func TestPreset_Watch(t *testing.T) {
 		e := newEngine()
 		e.hung["canary"], e.progress.Completed = true, 1
 		w := startWatch(t, attach(t, e, nil))
-		w.until(t, "failed", isFailed("no progress"))
+		w.until(t, "failed", isFailed("3 consecutive canaries failed"))
 		e.set(func(e *engine) { e.hung["canary"] = false })
 		w.until(t, "ready again", isState(ready))
 	})

@@ -60,8 +60,8 @@ type Work struct {
 	// over without harm to them or to the server.
 	ShouldYield bool
 
-	// BadAnswers counts the server's latest answers that were all empty, one repeated token, or a
-	// server error. Good answers to requests from before the first wrong text are ignored.
+	// BadAnswers counts the server's latest answers that were all empty, one repeated token, a
+	// server error or a missing model. Good answers to requests from before the first wrong text are ignored.
 	BadAnswers int
 	// LastFailed is set if the latest answer had status 500.
 	LastFailed bool

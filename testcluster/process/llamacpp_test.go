@@ -122,7 +122,7 @@ func TestLlamaRouter(t *testing.T) {
 	play(t, []act{
 		{"load", l.loadRouter},
 		{"an answer through a gate", l.answers},
-		{"engine frozen at work", l.engineFrozenAtWork}, // not one hang after the other, as in TestOllama
+		{"engine frozen at work", l.engineFrozenAtWork},
 		{"engine killed", l.engineKilled},
 		{"engine frozen idle", l.engineFrozen},
 		{"server killed", l.serverKilled},

@@ -92,8 +92,6 @@ func ollamaFaults(t *testing.T) {
 		{"load", o.load},
 		{"an answer through a gate", o.answers},
 		{"switchover with an answer under way", o.switchover},
-		// Not one hang after the other: the second could be the prompt that the first one was ended
-		// over, and is spared.
 		{"runner frozen at work", o.runnerFrozenAtWork},
 		{"server killed", o.serverKilled},
 		{"runner frozen idle", o.runnerFrozen},
@@ -256,6 +254,9 @@ func (o *ollamas) runnerLost(t *testing.T) string {
 	}
 	begun := time.Now()
 	hit(t, o.pid(t, h, ollamaRunner), syscall.SIGKILL)
+	for range 3 { // no canary is sent so soon after a conversation, so it takes clients to find that
+		o.speak(within(t), o.hosts[0], 10, nil)
+	}
 	next, _ := o.primary(t, o.but(h)[0], epoch)
 	took := time.Since(begun)
 	if next == h || took > ollamaHang+realSlack {

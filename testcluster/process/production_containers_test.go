@@ -96,7 +96,7 @@ func containerLife(s *site, runtime string) {
 	awaitNew()
 
 	// A server that is only silent may yet respond, so its node waits before it kills it.
-	const watchdogPatience = 2 * time.Minute
+	const watchdogPatience = 5 * time.Minute
 	s.on(1, "kill -STOP "+serverProcess)
 	s.patience += watchdogPatience
 	awaitNew()

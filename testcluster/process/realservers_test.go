@@ -73,7 +73,7 @@ func startReal(t *testing.T, r *realServers, args []string, command func(id, add
 				"--instance-interval", "100ms", "--instance-timeout", realTimeout.String(), "--instance-fail-after",
 				"3",
 				"--instance-canary-interval", realCanary.String(), "--instance-canary-failures", "2",
-				"--instance-stall-idle", realIdle.String(),
+				"--instance-stall-idle", realIdle.String(), "--instance-stall-prefill", "2m",
 			}, args...)
 			return append(append(all, "--", "env", r.sign+"="+at[1]), command(id, at[1])...)
 		}}),
@@ -292,7 +292,7 @@ func (r *realServers) serverFrozen(t *testing.T) string {
 	hit(t, frozen, syscall.SIGSTOP)
 	outcome := r.takenOver(t, h, epoch, begun, 3*realTimeout+realSlack)
 
-	// A server that is only silent has two minutes to respond again.
+	// A server that is only silent has its stall.prefill to respond again, and at least two minutes.
 	eventuallyWithin(t, 2*time.Minute+patience, "the restart of the frozen server", func() error {
 		if lives(frozen) {
 			return errors.New("it still runs")

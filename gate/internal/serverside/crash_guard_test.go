@@ -17,6 +17,7 @@ import (
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/internal/balance"
 	"github.com/hastate/hastate/gate/internal/gatetest"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // crashingPool has servers that drop a request with "poison", and then fail their next health
@@ -132,6 +133,55 @@ func TestCrashGuard_SinglesOutARequestOnBusyServers(t *testing.T) {
 		p.restart()
 		p.send(t, entry, gatetest.Poison, http.StatusBadRequest, "request_crashes_server", 3)
 	})
+}
+
+func TestCrashGuard_SuspectsStartOneAtATime(t *testing.T) {
+	for name, queued := range map[string]int{"a server with room": 0, "a full server": 1} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var arrived, queue atomic.Int64
+				queue.Store(int64(queued))
+				server := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+					_, _ = io.Copy(io.Discard, r.Body)
+					if r.URL.Path == gatetest.ChatPath {
+						arrived.Add(1)
+						<-r.Context().Done()
+					}
+				})
+				w := gatetest.NewWorld(t)
+				node := w.Add("n1", server, gatetest.InferenceGroup, func(c *gate.Config) {
+					c.Instances[0].Status = func() gate.InstanceStatus {
+						return gate.InstanceStatus{Steps: 7, Queued: int(queue.Load())}
+					}
+				})
+				w.Serve(node, 7)
+				send := func(body string) {
+					gatetest.Visit(t, node).Send(gatetest.RawRequest("POST", gatetest.ChatPath, body))
+					wait.Elapse(100 * time.Millisecond)
+				}
+				want := func(count int) {
+					t.Helper()
+					if got := arrived.Load(); got != int64(count) {
+						t.Fatalf("the server has %d requests, want %d", got, count)
+					}
+				}
+
+				send(gatetest.Poison)
+				node.Server().SuspectAllRequests()
+				send(gatetest.Poison)
+				send(gatetest.Poison)
+				want(2)
+				send("{}") // it is no suspect
+				want(3 - queued)
+
+				wait.Elapse(3 * time.Second) // a turn does not pass in the server's queue
+				want(4 - 2*queued)
+				queue.Store(0)
+				wait.Elapse(3 * time.Second)
+				want(4)
+			})
+		})
+	}
 }
 
 func TestCrashGuard_ARequestThatFindsAServerDeadIsNotBlamed(t *testing.T) {

@@ -23,11 +23,15 @@ const (
 	// crashGrace is how long after a lost attempt a server may be dead without health checks knowing
 	// it. A request that comes in that time is not counted.
 	crashGrace = 2 * time.Second
-	// turnTime is how long after its start a suspect keeps the next one waiting.
-	turnTime = 2 * time.Second
-	// maxTurnWait is after how long a suspect starts without a turn.
-	maxTurnWait = 30 * time.Second
-	// turnPoll is how often a waiting suspect checks for its turn.
+	// streamTurn is how long a suspect's stream must flow to end its turn.
+	streamTurn = 500 * time.Millisecond
+	// silentTurn is how long the turn of a suspect lasts that is not streamed, once it has a seat.
+	silentTurn = 2 * time.Second
+	// maxTurn is how long a turn lasts if nothing shows that the suspect has started.
+	maxTurn = time.Minute
+	// maxTurnWait is after how long a request starts without waiting for turns.
+	maxTurnWait = 5 * time.Minute
+	// turnPoll is how often a waiting request checks the turns.
 	turnPoll = 50 * time.Millisecond
 )
 
@@ -39,82 +43,130 @@ type crashes struct {
 	started uint64
 	// graceUntil is the end of the latest crashGrace.
 	graceUntil time.Time
-	// suspects are the running ones, in the order of their start.
-	suspects []*Visit
+	// inTurn is the suspect that has started last, until it has ended its turn. It may be nil.
+	inTurn *Visit
+	// seatedAt is the earliest time at which that one can have left the server's queue.
+	seatedAt time.Time
+	// showsQueue is set if the server reports its queue.
+	showsQueue bool
+	// waiting counts the suspects that wait for their turn.
+	waiting int
+	// full is set if the server has had a queue while they waited. Other requests then wait for them.
+	full bool
 }
 
 // crashFacts is what a visit knows about its part in a crash.
 type crashFacts struct {
-	// startedAt is when the server got the request. It is zero if no crash counts for it.
-	startedAt time.Time
+	// counts is set if the server has got the request, and was not known to have just crashed.
+	counts bool
 	// earlier is the request's record at that time.
 	earlier suspects.Record
 	// soleStart is crashes.started at that time if the server had no other request, and otherwise 0.
 	soleStart uint64
-	// hasTurn is set for a suspect that has started in its turn.
-	hasTurn bool
+	// firstOutput is when a suspect had its first output, or zero.
+	firstOutput time.Time
+	// endedInTurn is set if the visit has ended before its turn did.
+	endedInTurn bool
 }
 
-// awaitTurn returns when the server may get the request. Only a suspect has to wait.
+// awaitTurn returns when the server may get the request.
 func (v *Visit) awaitTurn(ctx context.Context) {
 	if v.request.Info.SkipsEngine || v.request.Length == 0 {
 		return
 	}
-	record := v.request.Config.Suspects.Get(v.request.Digest, time.Now())
-	if record.Level() == suspects.Clear {
-		v.noteStart(record, false)
-		return
+	v.crash = crashFacts{earlier: v.request.Config.Suspects.Get(v.request.Digest, time.Now())}
+	if v.isSuspect() {
+		v.server.crashes.addWaiting(1)
+		defer v.server.crashes.addWaiting(-1)
 	}
-
-	// In the server's queue, a suspect would start at an unknown time.
-	tookTurn := retry.PollFor(ctx, maxTurnWait, turnPoll, func() bool {
-		return v.server.status().Queued == 0 && v.noteStart(record, true)
-	})
-	if !tookTurn && ctx.Err() == nil {
-		v.noteStart(record, false)
+	if !v.tryStart() {
+		retry.PollFor(ctx, maxTurnWait, turnPoll, v.tryStart)
 	}
 }
 
-// noteStart records that the server gets the request now. With needsTurn it does nothing, and returns
-// false, during the turn of another suspect.
-func (v *Visit) noteStart(record suspects.Record, needsTurn bool) bool {
-	count := v.server.Count()
+func (v *Visit) isSuspect() bool { return v.crash.earlier.Level() != suspects.Clear }
+
+func (c *crashes) addWaiting(change int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.waiting += change
+	c.full = c.full && c.waiting > 0
+}
+
+// noteQueue records what a status says about the server's own queue. The suspect may be in it.
+func (c *crashes) noteQueue(status InstanceStatus) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now := time.Now()
+	c.showsQueue = status.Steps > 0 && !status.Coarse
+	if status.Queued > 0 && c.whoseTurn(now) != nil {
+		c.seatedAt = now
+	}
+	c.full = c.full || (status.Queued > 0 && c.waiting > 0)
+}
+
+// whoseTurn returns the suspect whose turn it is, or nil. The caller holds mu.
+func (c *crashes) whoseTurn(now time.Time) *Visit {
+	length := maxTurn
+	if c.inTurn != nil && !c.inTurn.request.Info.Streams && c.showsQueue {
+		length = silentTurn
+	}
+	if now.Sub(c.seatedAt) >= length {
+		c.inTurn = nil
+	}
+	return c.inTurn
+}
+
+// tryStart reports whether the server may get the request now, and records it if so.
+func (v *Visit) tryStart() bool {
 	state := &v.server.crashes
+	if v.isSuspect() {
+		state.noteQueue(v.server.status())
+	}
+	count := v.server.Count()
+
 	state.mu.Lock()
 	defer state.mu.Unlock()
-
 	now := time.Now()
-	if needsTurn && slices.ContainsFunc(state.suspects, func(other *Visit) bool { return other.inTurn(now) }) {
+	switch {
+	case v.isSuspect() && state.whoseTurn(now) == nil:
+		state.inTurn = v
+		state.seatedAt = now
+	case v.isSuspect(), state.full:
 		return false
 	}
+
 	state.started++
-	v.crash = crashFacts{earlier: record, hasTurn: needsTurn}
-	if now.After(state.graceUntil) {
-		v.crash.startedAt = now
-	}
+	v.crash.counts = now.After(state.graceUntil)
 	if count.Leased+count.Balanced+count.Unleased == 1 {
 		v.crash.soleStart = state.started
-	}
-	if record.Level() != suspects.Clear {
-		state.suspects = append(state.suspects, v)
 	}
 	return true
 }
 
-// inTurn reports whether it is the visit's turn. The caller holds crashes.mu.
-func (v *Visit) inTurn(now time.Time) bool {
-	return v.crash.hasTurn && now.Sub(v.crash.startedAt) < turnTime
+// noteSuspectOutput ends the turn of a suspect whose output has flowed for a while.
+func (v *Visit) noteSuspectOutput() {
+	switch {
+	case v.crash.firstOutput.IsZero():
+		v.crash.firstOutput = time.Now()
+	case time.Since(v.crash.firstOutput) >= streamTurn:
+		v.endTurn()
+	}
 }
 
-// endTurn lets the next suspect start.
-func (v *Visit) endTurn() {
-	if v.crash.earlier.Level() == suspects.Clear {
-		return
+// endTurn lets the next suspect start, and reports whether it was still the visit's turn.
+func (v *Visit) endTurn() bool {
+	if !v.isSuspect() {
+		return false
 	}
 	state := &v.server.crashes
 	state.mu.Lock()
 	defer state.mu.Unlock()
-	state.suspects = slices.DeleteFunc(state.suspects, func(other *Visit) bool { return other == v })
+	if state.whoseTurn(time.Now()) != v {
+		return false
+	}
+	state.inTurn = nil
+	return true
 }
 
 // Ending tells the crash guard how the request has ended, if v is its last visit. A failure may
@@ -180,15 +232,14 @@ func (v *Visit) partInCrash() (counts, singledOut bool) {
 	defer state.mu.Unlock()
 
 	now := time.Now()
-	counts = !v.crash.startedAt.IsZero() && !v.crashCounted
-	if !counts {
+	if !v.crash.counts {
 		return false, false
 	}
-	v.crashCounted = true
+	v.crash.counts = false
 	state.graceUntil = now.Add(crashGrace)
 
 	ranAlone := v.crash.soleStart == state.started
-	return true, ranAlone || v.inTurn(now)
+	return true, ranAlone || v.crash.endedInTurn || state.whoseTurn(now) == v
 }
 
 // recordCrash adds this node to those whose server has crashed with the request. The record of the

@@ -93,7 +93,7 @@ func (v *Visit) Failed(failure *protocol.Failure, byServer bool) {
 	case byServer:
 		v.count(attemptResult{failed: true, conclusive: true})
 	case !failure.Started:
-		v.crashCounted = true // a request that the server never saw cannot have crashed it
+		v.crash.counts = false // a request that the server never saw cannot have crashed it
 	}
 }
 

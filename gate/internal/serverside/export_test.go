@@ -15,6 +15,14 @@ func (s *Server) EndCrashGrace() { s.setCrashGrace(time.Time{}) }
 // RenewCrashGrace has the server's latest crash seem to have happened now.
 func (s *Server) RenewCrashGrace() { s.setCrashGrace(time.Now().Add(crashGrace)) }
 
+// SuspectAllRequests records two crashes for each request that the server has.
+func (s *Server) SuspectAllRequests() {
+	table, now := &s.gate.cfg.Suspects, time.Now()
+	for _, attempt := range s.runningAttempts() {
+		table.Put(table.Get(attempt.Request.Digest, now).With("a", false, now).With("b", false, now), now)
+	}
+}
+
 func (s *Server) setCrashGrace(until time.Time) {
 	s.crashes.mu.Lock()
 	defer s.crashes.mu.Unlock()

@@ -47,6 +47,7 @@ func (s *Server) Work() evidence.Work {
 	}
 
 	status := s.status()
+	s.crashes.noteQueue(status)
 	work.Stalled = status.stalled()
 	work.Avoided = work.Stalled
 	work.ShouldYield = work.LongestWait >= heldUpAfter && s.canYield(running, now)
@@ -184,6 +185,8 @@ func (v *Visit) noteStatus(status int) {
 		v.server.badAnswers.addGood(v.attempt.Began()) // generated text is judged as it passes
 	case status == http.StatusInternalServerError && !v.badInput:
 		v.noteError()
+	case status == http.StatusNotFound && info.Generates: // its model's files may be gone
+		v.server.badAnswers.addWrongText(v.attempt.Began())
 	}
 }
 
@@ -195,6 +198,9 @@ func (v *Visit) noteOutput() {
 	}
 	if v.outputs == 0 {
 		v.noteAnswered()
+	}
+	if v.isSuspect() {
+		v.noteSuspectOutput()
 	}
 	v.outputs = outputs
 	v.server.parts.Add(1)

@@ -31,10 +31,7 @@ type Visit struct {
 	began time.Time
 	// startedAtOnce is set if a balanced attempt is known not to wait in that queue.
 	startedAtOnce bool
-	// crash is written with the server's crashes.mu held.
-	crash crashFacts
-	// crashCounted is set once no further crash counts for the visit.
-	crashCounted bool
+	crash         crashFacts
 	// outputs is the attempt's count of outputs, as far as the server has counted them too.
 	outputs uint64
 	// badInput is set if the response is a 5xx that the request has caused.
@@ -217,7 +214,9 @@ func (v *Visit) End() {
 	if v == nil {
 		return
 	}
-	v.endTurn()
+	if v.endTurn() {
+		v.crash.endedInTurn = true
+	}
 	if v.resumeWarming != nil {
 		v.resumeWarming()
 		v.resumeWarming = nil

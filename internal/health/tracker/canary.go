@@ -129,7 +129,8 @@ func (t *Tracker) canaryIsDue() bool {
 func (t *Tracker) CanarySent(now time.Time) (engine string) {
 	engine = t.engineToTest()
 	t.Pass(now)
-	t.canary.sentIdle = t.cfg.Gated && t.clients.requestAt < t.progressAt && !t.hasClientWork()
+	seesAllWork := t.cfg.Gated || (t.cfg.IdleIsSet && !t.counters.latest.Hidden)
+	t.canary.sentIdle = seesAllWork && t.clients.requestAt < t.progressAt && !t.hasClientWork()
 	t.canary.running = true
 	t.canary.engine = engine
 	t.canary.sentAt = t.now

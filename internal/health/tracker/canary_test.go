@@ -35,6 +35,13 @@ func TestCanary_DisplacesNoConversation(t *testing.T) {
 	w.wantOwnRequests(1, 2, ConversationTime+5*second, nil)
 }
 
+func TestCanary_IsWorthTheCacheOnceClientsFail(t *testing.T) {
+	w := chatting(t)
+	w.result = errBroken
+	w.seen.BadAnswers = suspiciousRun
+	w.becomes(ejected, 0, 11*second, nil)
+}
+
 func TestCanary_Errors(t *testing.T) {
 	t.Run("eject at once, and restart while another server works", func(t *testing.T) {
 		w := counting(t)

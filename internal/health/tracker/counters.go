@@ -96,7 +96,7 @@ func (t *Tracker) noteChanges(previous, reading preset.Progress) {
 	// stall changes the counts too, but is no prompt.
 	countsChanged := reading.Turnover != previous.Turnover || requests(reading) != requests(previous)
 	byCanary := !stepped && t.canary.sentAt > t.progressAt
-	if (countsChanged && !byCanary) || readsPrompt || reading.Turnover == 0 {
+	if (countsChanged && !byCanary) || (readsPrompt && !stepped) || reading.Turnover == 0 {
 		t.counters.changedAt = t.now
 	}
 

@@ -106,6 +106,9 @@ func (t *Tracker) longestWait() time.Duration {
 	if t.shownClients() > 0 {
 		waited = max(waited, t.counters.readAt-t.counters.emptyAt)
 	}
+	if t.canary.running && t.stall.since > 0 { // in the counters, it may hide the request that it tests for
+		waited = max(waited, t.now-t.stall.since)
+	}
 	return t.withoutProgress(waited)
 }
 

@@ -25,6 +25,14 @@ func TestStall_EjectsQuicklyAndRestartsLate(t *testing.T) {
 	w.becomes(restarted, 290*second, 310*second, nil)
 }
 
+func TestStall_WithoutAGate(t *testing.T) {
+	w := counting(t)
+	w.reading.Running = 1 // a hung engine does not count the canary
+	w.run(time.Minute, func() { w.reading.Steps++ })
+	w.result = errHangs
+	w.becomes(ejected, 5*second, 6*second, nil)
+}
+
 func TestStall_ACompileIsNotKilled(t *testing.T) {
 	w := counting(t)
 	w.run(time.Minute, w.streams)
@@ -59,7 +67,10 @@ func TestStall_TheUsersLimitsWin(t *testing.T) {
 
 	w := newWorld(t, Config{Limits: limits})
 	w.reading.Turnover = 1
-	w.run(time.Minute, w.streams)
+	w.run(time.Minute, func() {
+		w.streams()
+		w.reading.Reading++ // vLLM's cache grows with each step
+	})
 	w.result = errHangs
 	w.becomes(restarted, 12*second, 15*second, w.pauses)
 	w.wantCause(condition.Stalled, "no progress for 12s")

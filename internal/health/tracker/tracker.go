@@ -30,6 +30,9 @@ type Config struct {
 	SmallCache bool
 	// Gated is set if all clients use the gate.
 	Gated bool
+	// IdleIsSet is set if the user has chosen Limits.Idle, and so vouches that no unseen request holds a
+	// canary up for much longer.
+	IdleIsSet bool
 }
 
 // Baseline is what a server has shown while it was healthy. It outlives the process.

@@ -97,9 +97,10 @@ func (t *Tracker) mayRunJob() bool {
 	return !t.countsSteps() && t.within(t.clients.jobAt, t.cfg.Prefill)
 }
 
-// protectsCache reports whether our own requests could displace a live conversation.
+// protectsCache reports whether our own requests could displace a live conversation, and nothing is
+// worth that.
 func (t *Tracker) protectsCache() bool {
-	return t.cfg.SmallCache && t.within(t.clients.textAt, ConversationTime)
+	return t.cfg.SmallCache && t.within(t.clients.textAt, ConversationTime) && t.work.BadAnswers < suspiciousRun
 }
 
 // Served reports whether a client has had output from this process.
