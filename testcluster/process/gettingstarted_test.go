@@ -19,26 +19,34 @@ import (
 
 var shellBlock = regexp.MustCompile("(?ms)^```sh\n(.*?)^```$")
 
-// TestGettingStarted runs the sh blocks of docs/getting-started.md. The first section builds, the
-// second runs a fleet, and the third defines what each later one needs.
+// shellSections returns the sh blocks of each section of some pages that has any, and its title.
+func shellSections(t *testing.T, pages ...string) (titles []string, sections [][]string) {
+	t.Helper()
+	for _, name := range pages {
+		page, err := os.ReadFile("../../docs/" + name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, section := range strings.Split(string(page), "\n## ") {
+			var blocks []string
+			for _, match := range shellBlock.FindAllStringSubmatch(section, -1) {
+				blocks = append(blocks, match[1])
+			}
+			title, _, _ := strings.Cut(section, "\n")
+			if len(blocks) > 0 && title != "A secure cluster" { // which has its own test
+				titles = append(titles, title)
+				sections = append(sections, blocks)
+			}
+		}
+	}
+	return titles, sections
+}
+
+// TestGettingStarted runs the sh blocks of Getting started and Manual setup. The first section builds,
+// the second runs a fleet, and the third defines what each later one needs.
 func TestGettingStarted(t *testing.T) {
 	program(t, "curl", "apt install curl")
-	page, err := os.ReadFile("../../docs/getting-started.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	var titles []string
-	var sections [][]string
-	for _, section := range strings.Split(string(page), "\n## ") {
-		var blocks []string
-		for _, match := range shellBlock.FindAllStringSubmatch(section, -1) {
-			blocks = append(blocks, match[1])
-		}
-		if len(blocks) > 0 {
-			title, _, _ := strings.Cut(section, "\n")
-			titles, sections = append(titles, title), append(sections, blocks)
-		}
-	}
+	titles, sections := shellSections(t, "getting-started.md", "manual-setup.md")
 	if len(sections) < 6 {
 		t.Fatalf("sections with commands: %q, want the setup, the fleet, the functions and at least three more", titles)
 	}

@@ -14,17 +14,17 @@ import (
 	"github.com/hastate/hastate/internal/testutil/memdir"
 )
 
-// TestReadme_SecureCluster runs the README's commands for a cluster with mutual TLS.
-func TestReadme_SecureCluster(t *testing.T) {
+// TestManualSetup_SecureCluster runs the manual's commands for a cluster with mutual TLS.
+func TestManualSetup_SecureCluster(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../../README.md")
+	page, err := os.ReadFile("../../docs/manual-setup.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, section, _ := strings.Cut(string(page), "\n## A secure cluster\n")
 	block := shellBlock.FindStringSubmatch(section)
 	if block == nil {
-		t.Fatal("the README has no commands under \"A secure cluster\"")
+		t.Fatal("the page has no commands under \"A secure cluster\"")
 	}
 	pid, dir := os.Getpid(), memdir.New(t)
 	script := strings.ReplaceAll(block[1], "127.0.0.1", fmt.Sprintf("127.%d.%d.100", 1+pid/256%254, pid%256))
