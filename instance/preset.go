@@ -262,7 +262,15 @@ func (a *attached) Probe(ctx context.Context) error {
 
 // Canary implements Instance.
 func (a *attached) Canary(ctx context.Context) error {
-	if a.needsNoCanary() || a.preparedAt.Load() != nil && a.prepared(a.look(ctx).State) {
+	if a.needsNoCanary() {
+		return nil
+	}
+	return a.SendCanary(ctx)
+}
+
+// SendCanary is Canary, but lets no client's success stand in for it. It is for measuring a speed.
+func (a *attached) SendCanary(ctx context.Context) error {
+	if a.canariesOff() || a.preparedAt.Load() != nil && a.prepared(a.look(ctx).State) {
 		return nil
 	}
 	call, cancel := context.WithTimeout(ctx, a.limits.Idle)

@@ -3,15 +3,19 @@
 package instance_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	fakeengine "github.com/hastate/hastate/examples/fakeengine/engine"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -25,6 +29,26 @@ func TestPreset_CanariesOff(t *testing.T) {
 	if n := e.count("canary"); err != nil || n > 0 {
 		t.Fatalf("%d canaries were sent: %v", n, err)
 	}
+}
+
+func TestPreset_AClientsSuccessStandsInUnlessASpeedIsMeasured(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newEngine()
+		var output atomic.Uint64
+		in := attach(t, e, func(c *instance.Config) {
+			c.Served = func() (uint64, bool) { return output.Add(1), true }
+		})
+		startWatch(t, in)
+		wait.Elapse(time.Second)
+
+		if err := in.Canary(t.Context()); err != nil || e.count("canary") > 0 {
+			t.Errorf("%d canaries were sent: %v", e.count("canary"), err)
+		}
+		measurer, _ := in.(interface{ SendCanary(context.Context) error })
+		if err := measurer.SendCanary(t.Context()); err != nil || e.count("canary") != 1 {
+			t.Errorf("%d canaries were sent for the speed: %v", e.count("canary"), err)
+		}
+	})
 }
 
 func TestPreset_ModelWithoutCanary(t *testing.T) {

@@ -41,9 +41,13 @@ func (c *Child) TimeCanary(ctx context.Context) (fastest time.Duration) {
 	if s, _ := c.State(); s.Suspended || c.gpus != nil {
 		return 0 // a spare runs only now and then
 	}
+	send := a.Canary
+	if preset, ok := a.Instance.(interface{ SendCanary(context.Context) error }); ok {
+		send = preset.SendCanary
+	}
 	for range canaries {
 		began := time.Now()
-		err := a.Canary(ctx)
+		err := send(ctx)
 		if took := time.Since(began); err == nil && (fastest == 0 || took < fastest) {
 			fastest = took
 		}
