@@ -105,9 +105,21 @@ func (a *attached) Watch(ctx context.Context, report func(Status)) error {
 		st := w.status()
 		hasNewStep := w.cfg.Work != nil && st.Steps != last.Steps
 		if due || hasNewStep || differs(st, last) {
+			w.logEjection(last, st)
 			last = st
 			report(st)
 		}
+	}
+}
+
+// logEjection logs when a READY server is ejected, and when it returns.
+func (w *watching) logEjection(previous, current Status) {
+	switch {
+	case current.State != pb.InstanceState_INSTANCE_STATE_READY:
+	case current.Code.Ejects() && !previous.Code.Ejects():
+		w.cfg.Logger.Warn("the model server is ejected", "code", current.Code, "reason", current.Reason)
+	case previous.Code.Ejects() && !current.Code.Ejects():
+		w.cfg.Logger.Info("the model server is no longer ejected")
 	}
 }
 

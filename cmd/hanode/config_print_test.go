@@ -19,7 +19,7 @@ func TestConfigCheck_Print(t *testing.T) {
 	}
 	for want, args := range map[string][]string{
 		"node_id: from-file|profile: wan|advertise: 127.0.0.1:8443|fence: gate|resume: auto|timeout: " +
-			"5s|prefill: 2m0s|- env": {
+			"5s|prefill: 5m0s|- env": {
 			"--instance-kind=vllm", "--instance-target=http://127.0.0.1:1", "--", "env", "HF_TOKEN=s3cret", "vllm",
 			"--api-key", "s3cret",
 		},

@@ -162,11 +162,18 @@ func (t *Tracker) checkBlocked() {
 
 	switch {
 	case t.probes.blocked:
+		t.probes.blocked = !t.mayLoseItsRole()
 	case cameBefore(t.work.Unanswered) || t.mayRunJob():
 		t.probes.blocked = true
 	case t.silence() > t.cfg.Interval && (cameBefore(t.work.Movable) || cameBefore(t.work.LongestWait)):
 		t.probes.blocked = !t.work.HasReplacement()
 	}
+}
+
+// mayLoseItsRole reports whether it costs nothing to count a blocked server as down: its clients have
+// left, another server can take over, and the gate fences it without a kill.
+func (t *Tracker) mayLoseItsRole() bool {
+	return t.cfg.Gated && t.work.Requests == 0 && !t.mayRunJob() && t.work.HasReplacement()
 }
 
 // isDown reports whether the server has missed too many probes, and no request explains that.

@@ -32,11 +32,14 @@ func TestProbes_Silence(t *testing.T) {
 		w.becomes(isDown, 0, time.Minute, func() { w.result = errHangs })
 	})
 	t.Run("behind a request whose client has left", func(t *testing.T) {
-		w := opaque(t)
-		w.fallsSilent()
-		w.stays(ok, time.Minute, w.waits)
-		w.leaves()
-		w.becomes(isDown, WorkTime, 2*WorkTime, nil)
+		for hasStandby, after := range map[bool]time.Duration{true: 0, false: 2*WorkTime - 62*second} {
+			w := opaque(t)
+			w.hasOthers(hasStandby)
+			w.fallsSilent()
+			w.stays(ok, time.Minute, w.waits)
+			w.leaves()
+			w.becomes(isDown, after, after+3*second, nil)
+		}
 	})
 	t.Run("that began before a request", func(t *testing.T) {
 		w := opaque(t)

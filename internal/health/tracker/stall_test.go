@@ -155,8 +155,8 @@ func TestStall_AJobIsNotKilled(t *testing.T) {
 	w.seen.Jobs++
 	w.run(interval, nil)
 	w.fallsSilent()
-	w.stays(ok, WorkTime, nil)
-	w.becomes(isDown, 0, WorkTime+second, nil)
+	w.stays(ok, WorkTime-second, nil)
+	w.becomes(isDown, 0, 2*second, nil)
 }
 
 func TestStall_AnIdleServerIsRestartedSoon(t *testing.T) {

@@ -216,7 +216,8 @@ func (m *Monitor) check(ctx context.Context, group string, w *watch) {
 		w.impaired = time.Now()
 	}
 	if ago := time.Since(w.impaired); ago >= settleTime {
-		if !w.recorded || w.outage != g.GetEpoch() {
+		stillServes := now.Status.Suspicion.Slowed && !f.AtFault
+		if !stillServes && (!w.recorded || w.outage != g.GetEpoch()) {
 			report.AgoMs = clock.Millis(ago)
 			w.outage = g.GetEpoch()
 			w.recorded = m.Record(ctx, report)
