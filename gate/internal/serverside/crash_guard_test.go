@@ -177,7 +177,7 @@ func TestCrashGuard_SuspectsStartOneAtATime(t *testing.T) {
 				wait.Elapse(3 * time.Second) // a turn does not pass in the server's queue
 				want(4 - 2*queued)
 				queue.Store(0)
-				wait.Elapse(3 * time.Second)
+				wait.Elapse(5 * time.Second)
 				want(4)
 			})
 		})

@@ -51,7 +51,7 @@ type crashes struct {
 	showsQueue bool
 	// waiting counts the suspects that wait for their turn.
 	waiting int
-	// full is set if the server has had a queue while they waited. Other requests then wait for them.
+	// full is set if the server has had a queue while they waited. Other requests then wait for their turns.
 	full bool
 }
 
@@ -90,7 +90,6 @@ func (c *crashes) addWaiting(change int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.waiting += change
-	c.full = c.full && c.waiting > 0
 }
 
 // noteQueue records what a status says about the server's own queue. The suspect may be in it.
@@ -128,6 +127,9 @@ func (v *Visit) tryStart() bool {
 	state.mu.Lock()
 	defer state.mu.Unlock()
 	now := time.Now()
+	if state.waiting == 0 && state.whoseTurn(now) == nil {
+		state.full = false
+	}
 	switch {
 	case v.isSuspect() && state.whoseTurn(now) == nil:
 		state.inTurn = v
