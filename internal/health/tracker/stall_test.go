@@ -215,7 +215,10 @@ func TestStall_EnginesAreJudgedApart(t *testing.T) {
 				w.streams()
 				w.seen.Old = c.old
 				w.reading.Running += c.shown
-				w.reading.Engines = &evidence.Engines{"0": {Steps: w.reading.Steps, Requests: 1}, "1": {Requests: c.shown}}
+				w.reading.Engines = &evidence.Engines{
+					"0": {Steps: w.reading.Steps, Requests: 1},
+					"1": {Requests: c.shown},
+				}
 			}
 			if c.want == ok {
 				w.stays(ok, 2*WorkTime, firstEngineWorks)

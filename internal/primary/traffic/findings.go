@@ -50,7 +50,8 @@ func Findings(rows []*pb.OutcomeCount) (problems []problem.Problem, warnings []s
 		// A group that gets no other requests may have an application with an outdated key.
 		for group, own := range splitBy(stray, (*pb.OutcomeCount).GetGroup) {
 			if group != "" && byGroup[group] == nil && mostlyUnserved(own) {
-				f.warnings = append(f.warnings, describe(problem.Subject{Group: group}, "for group "+group, own).String())
+				warning := describe(problem.Subject{Group: group}, "for group "+group, own)
+				f.warnings = append(f.warnings, warning.String())
 			}
 		}
 	}

@@ -125,7 +125,9 @@ func (a *attached) Watch(ctx context.Context, report func(instance.Status)) erro
 		if now.State == pb.InstanceState_INSTANCE_STATE_READY {
 			a.lastModel.Store(now.Model)
 		}
-		watched := tracker.Status{State: now.State, Role: now.Role, Cause: now.Cause, Reason: now.Reason, Silent: now.Silent}
+		watched := tracker.Status{
+			State: now.State, Role: now.Role, Cause: now.Cause, Reason: now.Reason, Silent: now.Silent,
+		}
 		if why := dog.Check(time.Now(), watched, a.loads.Load() > 0); why != "" {
 			a.child.crashed(life, why)
 		}
