@@ -21,6 +21,14 @@ var errDrainedNode = errors.New("it is drained, and its only node is stopped")
 // drained reports whether the host keeps its model servers stopped.
 func (h *host) drained() bool { return h.facts["drained"] != "" }
 
+// runningNodes returns the IDs of a host's nodes, without those that a drain keeps stopped.
+func (r *Run) runningNodes(h *host) []string {
+	if h.drained() {
+		return []string{h.ID}
+	}
+	return r.Plan.Nodes(h.Host)
+}
+
 // skipDrainedNodes treats a drained host as unreachable if its own node has a model server.
 func (r *Run) skipDrainedNodes() {
 	for _, h := range r.hosts {

@@ -110,6 +110,42 @@ func TestDrain_SurvivesRebootAndApply(t *testing.T) {
 	})
 }
 
+func TestDrain_LockoutWaitsForNoStoppedNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t)
+		file := chatFile("v1", "")
+		ann := s.newOperator("ann")
+		ann.mustApply(file)
+		former := copyOf(t, ann.home)
+		must(t, s.drain(file, "10.0.0.1"))
+
+		ann.beginLockout(file, false)
+		ann.mustApply(file)
+		ann.expectNothingToDo(file)
+		expectText(t, s.weights(), "[v1]")
+		must(t, s.resume(file, "10.0.0.1"))
+		expectText(t, s.weights(), "[v1 v1]")
+		s.expectAccess(former, "admin", false)
+	})
+}
+
+func TestDrain_RolloutAndRestartWaitForNoStoppedNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t)
+		delete(s.machines, "witness") // it is another name of 10.0.0.3
+		file := func(weights string) string {
+			return strings.Replace(chatFile(weights, "m:"+weights), "]\nwitness: 10.0.0.3", ", 10.0.0.3]", 1)
+		}
+		must(t, s.apply(t.Context(), file("v1")))
+		must(t, s.drain(file("v1"), "10.0.0.1"))
+		must(t, s.apply(t.Context(), file("v2")))
+		must(t, Restart(t.Context(), s.options(file("v2")), "chat", nil))
+		expectText(t, s.weights(), "[v2 v2]")
+		must(t, s.resume(file("v2"), "10.0.0.1"))
+		expectText(t, s.weights(), "[v2 v2 v2]")
+	})
+}
+
 func TestDrain_HostMissesAnApply(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)

@@ -326,10 +326,10 @@ func (r *Run) tryStep(ctx context.Context, step *Step) (err error) {
 		return nil
 	}
 
-	nodes := r.Plan.Nodes(step.host.Host)
+	nodes := r.runningNodes(step.host)
 	// After an upgrade, wait only for the host's own node. The nodes of new servers come with the
-	// install that follows, or with the resume of a drained host.
-	if step.Action == actionUpgrade || step.host.drained() {
+	// install that follows.
+	if step.Action == actionUpgrade {
 		nodes = []string{step.host.ID}
 	}
 	return r.awaitStatus(ctx, settleTimeout, func(status *pb.StatusResponse) error {

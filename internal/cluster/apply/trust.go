@@ -109,7 +109,7 @@ func (r *Run) narrowTrust(ctx context.Context) error {
 		if err := h.change(ctx, r.report, reloadScript, nil); err != nil {
 			return err
 		}
-		joined := func(status *pb.StatusResponse) error { return checkJoined(status, r.Plan.Nodes(h.Host)) }
+		joined := func(status *pb.StatusResponse) error { return checkJoined(status, r.runningNodes(h)) }
 		if err := r.awaitStatus(ctx, settleTimeout, joined); err != nil {
 			return err
 		}
