@@ -81,6 +81,7 @@ With --dry-run, the exit code is 0 if nothing differs, and 6 if something does.`
 		"go on without a quorum, and even if a step interrupts service or leaves no redundancy")
 	f.BoolVar(&o.Overwrite, "overwrite", false,
 		"apply a fleet.yaml that is older than the fleet or has diverged, and undo the changes that it lacks")
+	f.BoolVar(&o.Reseal, "reseal", false, "change or remove the seal_secret of the hosts' copy of the directory")
 	return cmd
 }
 

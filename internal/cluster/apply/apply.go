@@ -37,6 +37,8 @@ type Options struct {
 	Force bool
 	// Overwrite accepts the loss of changes that the fleet has and the directory does not.
 	Overwrite bool
+	// Reseal accepts that the hosts' copy of the directory gets another seal_secret, or none.
+	Reseal bool
 	// Operator is the name that other operators see in the lock and in the revision.
 	Operator string
 	// Password asks for the sudo password of a host. It is nil without a terminal.

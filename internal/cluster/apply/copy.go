@@ -62,7 +62,9 @@ type syncRecord struct {
 type Copy struct {
 	dir    *provision.Directory
 	secret string
-	record syncRecord
+	// changesSecret is set if the copy on the hosts is sealed with another secret, or with none.
+	changesSecret bool
+	record        syncRecord
 	// found is the ID of the newest complete copy on the hosts, or "".
 	found string
 	// holders has the IDs of the hosts that have a part of that.
@@ -171,17 +173,24 @@ func (c *Copy) isOutdated(files provision.Files, hosts []*host) bool {
 		return false
 	}
 	lacksPart := func(h *host) bool { return !h.unreachable() && !slices.Contains(c.holders, h.ID) }
-	return c.found != c.record.ID ||
+	return c.found != c.record.ID || c.changesSecret ||
 		slices.ContainsFunc(hosts, lacksPart) ||
 		c.record.Audience != c.audience(files) ||
 		!maps.Equal(c.record.Digests, digestsOf(files)) ||
 		!sameSettings(c.record.File, c.dir.FleetText)
 }
 
-// shareSteps describes the new copy, if that is all that the run has to store.
+// shareSteps describes the new copy, if it has another secret, or is all that the run has to store.
 func (r *Run) shareSteps() ([]Step, error) {
 	if r.Copy == nil {
 		return nil, nil
+	}
+	if r.Copy.changesSecret {
+		summary := "seal their copy of the directory with the new seal_secret, which all operators then need"
+		if r.Copy.secret == "" {
+			summary = "seal their copy of the directory without a seal_secret"
+		}
+		return []Step{{Action: actionShare, Target: "hosts", Summary: summary}}, nil
 	}
 	files, err := r.Copy.dir.SharedFiles()
 	isFirst := r.Copy.found == ""
@@ -241,6 +250,7 @@ func (r *Run) share(ctx context.Context) error {
 		return context.Cause(ctx)
 	}
 	c.found = box.ID()
+	c.changesSecret = false
 	c.holders = nil
 	for _, h := range stored {
 		c.holders = append(c.holders, h.ID)

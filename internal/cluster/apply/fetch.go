@@ -70,6 +70,9 @@ func Fetch(ctx context.Context, options Options, dir *provision.Directory, purpo
 	default:
 		err = c.checkFleetFile(ctx, r, c.record.applied, purpose)
 	}
+	if err == nil && found && purpose == ToApply {
+		err = c.checkSecret(r, newest)
+	}
 	if err != nil || c.record.ID == "" {
 		return c, err
 	}
@@ -77,6 +80,27 @@ func Fetch(ctx context.Context, options Options, dir *provision.Directory, purpo
 		c.record.Base = c.record.File
 	}
 	return c, c.writeRecord()
+}
+
+// checkSecret refuses a secret that does not open the hosts' copy, unless Options.Reseal is set. A
+// directory that is up to date needs no secret to work, and would seal the next copy with a typo.
+func (c *Copy) checkSecret(r *Run, newest seal.Group) error {
+	_, err := newest.Open(c.secret)
+	differs := errors.Is(err, seal.ErrSecret)
+	if differs && !r.Reseal {
+		return errOtherSecret("; to change or remove it on purpose, run 'hactl apply --reseal'")
+	}
+	isFirstSecret := !newest.HasSecret && c.secret != ""
+	c.changesSecret = (differs || isFirstSecret) && len(c.dir.Hosts) >= seal.MinHolders
+	return nil
+}
+
+func errOtherSecret(moreAdvice string) error {
+	return Error{
+		Cause: fmt.Errorf("cannot open the hosts' copy of the directory: %w", seal.ErrSecret),
+		Advice: "nothing was done: give seal_secret in " + provision.FleetFile + " the value of the last apply" +
+			moreAdvice,
+	}
 }
 
 // shellFor returns the shell for a host, with what the operator has already entered for it.
@@ -93,10 +117,7 @@ func (r *Run) shellFor(address string) shell {
 func (c *Copy) take(ctx context.Context, r *Run, newest seal.Group, purpose Purpose) error {
 	plain, err := newest.Open(c.secret)
 	if errors.Is(err, seal.ErrSecret) {
-		return Error{
-			Cause:  fmt.Errorf("cannot open the hosts' copy of the directory: %w", err),
-			Advice: "nothing was done: give seal_secret in " + provision.FleetFile + " the value of the last apply",
-		}
+		return errOtherSecret("; before a --reseal, run 'hactl login' with that value")
 	}
 	var content sealedContent
 	if err == nil {

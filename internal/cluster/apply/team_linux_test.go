@@ -67,8 +67,8 @@ type operator struct {
 	*site
 	name string
 	home string
-	// overwrite is Options.Overwrite.
-	overwrite bool
+	// overwrite is Options.Overwrite, and reseal is Options.Reseal.
+	overwrite, reseal bool
 }
 
 func (s *site) newOperator(name string) *operator {
@@ -88,7 +88,7 @@ func (o *operator) plan(file string, purpose Purpose) (Options, error) {
 	must(o.t, err)
 	fetched, err := Fetch(
 		o.t.Context(),
-		Options{standIn: o.run, Progress: ignore, Overwrite: o.overwrite},
+		Options{standIn: o.run, Progress: ignore, Overwrite: o.overwrite, Reseal: o.reseal},
 		dir,
 		purpose,
 	)
@@ -407,6 +407,39 @@ func TestSealSecret_IsNeededBesidesTheHosts(t *testing.T) {
 		s.newOperator("thief").expectRefusal(chatFile("v1", ""), "another secret")
 		s.newOperator("thief").expectRefusal(strings.Replace(file, "FLEET_", "OTHER_", 1), "another secret")
 		s.newOperator("bob").expectNothingToDo(file)
+	})
+}
+
+func TestSealSecret_ChangesOnlyOnPurpose(t *testing.T) {
+	secret := filepath.Join(t.TempDir(), "secret")
+	synctest.Test(t, func(t *testing.T) {
+		use := func(value string) { must(t, os.WriteFile(secret, []byte(value), 0o600)) }
+		s := newSite(t)
+		plain := chatFile("v1", "")
+		file := plain + "seal_secret: {file: " + secret + "}\n"
+		ann := s.newOperator("ann")
+		ann.mustApply(plain)
+		use("first")
+		expectText(t, ann.mustApply(file), "with the new seal_secret")
+
+		use("typo")
+		ann.expectRefusal(file, "another secret")
+		ann.expectRefusal(plain, "another secret")
+		use("first")
+		bob := s.newOperator("bob")
+		bob.expectNothingToDo(file)
+
+		use("second")
+		ann.reseal = true
+		expectText(t, ann.mustApply(file), "with the new seal_secret")
+		ann.expectNothingToDo(file)
+		use("first")
+		bob.expectRefusal(file, "another secret")
+		use("second")
+		bob.expectNothingToDo(file)
+
+		expectText(t, ann.mustApply(plain), "without a seal_secret")
+		s.newOperator("carol").expectNothingToDo(plain)
 	})
 }
 
