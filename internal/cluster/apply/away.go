@@ -116,6 +116,22 @@ func (r *Run) noteOldFiles(next *revision.Revision) {
 	}
 }
 
+// resumeAdvice returns the remedy for a reload that was refused because its requests could not move
+// to a drained host. For any other failure of a step, it returns "".
+func (r *Run) resumeAdvice(step *Step, err error) string {
+	// The node's error arrives only as the output of a script. See gate.Reloader.Quiesce.
+	if !strings.Contains(err.Error(), "did not finish or move to another server") {
+		return ""
+	}
+	for _, h := range r.hosts {
+		if h != step.host && r.isDrained(h) && len(h.wanted.ServerConfigs()) > 0 {
+			return fmt.Sprintf("requests cannot move to %s while it is drained: run 'hactl host resume %[1]s' "+
+				"or wait for a quieter moment, and run apply again: it continues from here", h.Address)
+		}
+	}
+	return ""
+}
+
 // reportAway says what the operator has to do about the drained hosts.
 func (r *Run) reportAway() {
 	for _, h := range r.hosts {

@@ -146,6 +146,27 @@ func TestDrain_RolloutAndRestartWaitForNoStoppedNode(t *testing.T) {
 	})
 }
 
+func TestDrain_RefusedReloadNamesResume(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t)
+		file := chatFile("v1", "")
+		must(t, s.apply(t.Context(), file))
+		must(t, s.drain(file, "10.0.0.1"))
+		s.machines["10.0.0.2"].installErr = &commandError{1, []string{
+			"running requests (1) did not finish or move to another server within the drain timeout",
+		}}
+		file += "certificate_lifetime: 200d\n"
+		refusal, _ := errors.AsType[Error](s.apply(t.Context(), file))
+		expectText(t, refusal.Advice, "hactl host resume 10.0.0.1")
+
+		// The advice works on the half-applied fleet.
+		must(t, s.resume(file, "10.0.0.1"))
+		s.machines["10.0.0.2"].installErr = nil
+		must(t, s.apply(t.Context(), file))
+		s.expectConverged(file, "v1", 2)
+	})
+}
+
 func TestDrain_HostMissesAnApply(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)

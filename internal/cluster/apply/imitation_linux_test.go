@@ -95,6 +95,8 @@ type machine struct {
 	// drained keeps the servers stopped, and resumeErr is the result of a resume.
 	drained   bool
 	resumeErr error
+	// installErr is the result of an install, which then changes nothing.
+	installErr error
 	// parts are those of the directory's sealed copies, by ID.
 	parts map[string]string
 	// bundle is that of an application gate.
@@ -234,6 +236,9 @@ func (m *machine) dataDir(dir string) string { return filepath.Join(m.root, "dat
 func (m *machine) change(script string, args []string, stdin []byte) error {
 	switch script {
 	case installScript:
+		if m.installErr != nil {
+			return m.installErr
+		}
 		files, err := readInstalledFiles(string(stdin))
 		if err != nil {
 			return err

@@ -301,6 +301,7 @@ func (r *Run) doStep(ctx context.Context, step *Step) error {
 	if failure, ok := errors.AsType[Error](err); ok {
 		advice = failure.Advice
 	}
+	advice = cmp.Or(r.resumeAdvice(step, err), advice)
 	return Error{Cause: fmt.Errorf("%s %s: %w", step.Action, step.Target, err), Advice: advice}
 }
 
