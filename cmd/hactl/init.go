@@ -174,7 +174,7 @@ func describeAccess(plan *provision.Plan) string {
 	if plan.GateTLS.Cert == "" {
 		ca = " and the CA " + plan.Path("ca.pem")
 	}
-	return fmt.Sprintf("Keep %s safe and off the hosts.\nClients use %s, with the API key in %s%s.\n",
+	return fmt.Sprintf("Keep %s private.\nClients use %s, with the API key in %s%s.\n",
 		secrets, plan.URL(), cmp.Or(plan.KeyFile, plan.Path(provision.FleetFile)), ca) +
 		fmt.Sprintf(
 			"For a gate beside an application, copy %s to its host, run 'hanode gate %s' there, and use %s/v1.\n",

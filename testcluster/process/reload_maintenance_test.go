@@ -72,7 +72,7 @@ func (f *oneServerFleet) change(old, next string, code int, want string, flags .
 func TestReload_KeepsAServerThatCouldNotStartAgain(t *testing.T) {
 	t.Parallel()
 	f := startOneServerFleet(t, "check: 'echo driver mismatch; exit 18'", "ROUND=1")
-	const cause = "would not start again: its check (sh) fails with exit status 18: driver mismatch"
+	const cause = "would not start again: its check (echo) fails with exit status 18: driver mismatch"
 	f.awaitStatus(cause)
 	f.change("ROUND=1", "ROUND=1", 0, "")
 	f.change("ROUND=1", "ROUND=2", 1, cause)

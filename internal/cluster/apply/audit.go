@@ -15,18 +15,22 @@ import (
 // announcementTTL is how long the session stays whose write is audited. Only the write matters.
 const announcementTTL = time.Minute
 
-// audit enters the run into the audit trail, under the name in the operator's certificate. A failure
-// is only a warning, because no change may depend on the trail.
+// audit enters an apply into the audit trail, if it has something to do.
 func (r *Run) audit(ctx context.Context) {
-	if len(r.Steps) == 0 {
-		return
+	if len(r.Steps) > 0 {
+		r.auditAs(ctx, fmt.Sprint("revision-", r.Revision.Number))
 	}
-	if err := r.announce(ctx); err != nil {
+}
+
+// auditAs enters what the run does into the audit trail, under the name in the operator's certificate.
+// A failure is only a warning, because no change may depend on the trail.
+func (r *Run) auditAs(ctx context.Context, what string) {
+	if err := r.announce(ctx, what); err != nil {
 		r.report("warning: this run is not in the audit trail: " + hastate.Reason(err))
 	}
 }
 
-func (r *Run) announce(ctx context.Context) error {
+func (r *Run) announce(ctx context.Context, what string) error {
 	// The run's own connections may have been opened with a borrowed certificate.
 	conn := r.cluster
 	if r.identity.Load() != nil {
@@ -41,7 +45,7 @@ func (r *Run) announce(ctx context.Context) error {
 	// The request is not a stream's item, so that the node's chain of checks sees it.
 	request := &pb.PutRequest{Session: &pb.Session{
 		Group: auth.FleetGroup,
-		Id:    fmt.Sprintf("%srevision-%d", auth.ApplyPrefix, r.Revision.Number),
+		Id:    auth.ApplyPrefix + what,
 		TtlMs: uint64(announcementTTL.Milliseconds()),
 	}}
 	_, err := call(ctx, conn, pb.NewSessionServiceClient, pb.SessionServiceClient.Put, request)

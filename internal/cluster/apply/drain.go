@@ -17,6 +17,7 @@ import (
 	"github.com/hastate/hastate/internal/cluster/provision"
 	"github.com/hastate/hastate/internal/cluster/revision"
 	"github.com/hastate/hastate/internal/health/condition"
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/primary/spare"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -76,7 +77,9 @@ func Drain(ctx context.Context, options Options, name string, timeout time.Durat
 	if err := r.awaitDispensable(ctx, h, r.checkQuorumLasts, r.checkModelsLast); err != nil {
 		return err
 	}
+	r.warnOfFailingChecks(h)
 
+	r.auditAs(ctx, "drain-"+h.ID)
 	if err := r.markDrained(ctx, h.ID, true); err != nil || h.unreachable() {
 		return err
 	}
@@ -189,6 +192,27 @@ func (r *Run) checkModelsLast(h *host) error {
 	return errors.Join(errs...)
 }
 
+// warnOfFailingChecks warns of each model that a drain leaves only with servers that would not start again.
+func (r *Run) warnOfFailingChecks(h *host) {
+	couldRestart := func(id string) bool { return !checkFails(problem.Of(r.status), id) }
+	for _, group := range r.status.GetGroups() {
+		ready, _ := serversOfGroup(r.status, group.GetName())
+		left := slices.DeleteFunc(ready, func(id string) bool { return !r.staysUp(h, id) })
+		if len(r.readyOn(h, group.GetName())) > 0 && len(left) > 0 && !slices.ContainsFunc(left, couldRestart) {
+			r.report(fmt.Sprintf("warning: %s is left only with servers whose check fails, "+
+				"and which would not start again after a crash: %s", group.GetName(), strings.Join(left, ", ")))
+		}
+	}
+}
+
+// checkFails reports whether one of the problems is the failing check of a node's server.
+func checkFails(problems []*pb.Problem, nodeID string) bool {
+	return slices.ContainsFunc(problems, func(p *pb.Problem) bool {
+		return p.GetCode() == string(problem.ServerCheckFails) && p.GetNodeId() == nodeID ||
+			checkFails(p.GetRelated(), nodeID)
+	})
+}
+
 // readyOn returns the node IDs of a group's ready servers on a host.
 func (r *Run) readyOn(h *host, group string) []string {
 	ready, _ := serversOfGroup(r.status, group)
@@ -236,6 +260,9 @@ func Resume(ctx context.Context, options Options, name string, timeout time.Dura
 			Advice: "nothing was done: run 'hactl apply' when ssh reaches it, and then resume again",
 		}
 	}
+	if r.connected() && !r.isDrained(h) {
+		r.report("warning: " + h.Address + " is not drained, so this only checks that its servers work")
+	}
 	if err := r.resumeServers(ctx, h, deadline); err != nil {
 		return stillDrained(err)
 	}
@@ -255,6 +282,7 @@ func Resume(ctx context.Context, options Options, name string, timeout time.Dura
 			return stillDrained(err)
 		}
 	}
+	r.auditAs(ctx, "resume-"+h.ID)
 	return r.markDrained(ctx, h.ID, false)
 }
 

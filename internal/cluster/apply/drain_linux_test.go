@@ -14,6 +14,7 @@ import (
 
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/health/problem"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 func (m *machine) drainOrResume(command string) error {
@@ -164,6 +165,36 @@ func TestDrain_RefusedReloadNamesResume(t *testing.T) {
 		s.machines["10.0.0.2"].installErr = nil
 		must(t, s.apply(t.Context(), file))
 		s.expectConverged(file, "v1", 2)
+	})
+}
+
+func TestDrain_WarnsAndIsAudited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t)
+		file := chatFile("v1", "")
+		must(t, s.apply(t.Context(), file))
+		must(t, s.resume(file, "10.0.0.1"))
+		expectText(t, s.progress, "10.0.0.1 is not drained")
+
+		s.machines["10.0.0.2"].checkFails.Store(true)
+		s.settle()
+		must(t, s.drain(file, "10.0.0.1"))
+		expectText(t, s.progress, "chat is left only with servers whose check fails", "10.0.0.2-chat-1")
+		expectNoWarning := func(err error) {
+			t.Helper()
+			must(t, err)
+			if lines := strings.Join(s.progress, "\n"); strings.Contains(lines, "warning") {
+				t.Error(lines)
+			}
+		}
+		expectNoWarning(s.resume(file, "10.0.0.1"))
+		expectNoWarning(Restart(t.Context(), s.options(file), "chat", nil))
+		expectNoWarning(s.drain(file, "10.0.0.2"))
+
+		trail, err := call(t.Context(), s.inspect(file).cluster,
+			pb.NewAuditServiceClient, pb.AuditServiceClient.ListAudit, &pb.ListAuditRequest{})
+		must(t, err)
+		expectText(t, trail, "apply/drain-10.0.0.1", "apply/resume-10.0.0.1", "apply/restart-chat")
 	})
 }
 

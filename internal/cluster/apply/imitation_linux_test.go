@@ -20,6 +20,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -31,6 +32,7 @@ import (
 	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/cluster/provision"
 	"github.com/hastate/hastate/internal/hanode/config"
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/observe/describe"
 	"github.com/hastate/hastate/internal/testutil/memdir"
 	"github.com/hastate/hastate/internal/testutil/memnet"
@@ -97,6 +99,8 @@ type machine struct {
 	resumeErr error
 	// installErr is the result of an install, which then changes nothing.
 	installErr error
+	// checkFails makes the nodes report that their servers would not start again.
+	checkFails atomic.Bool
 	// parts are those of the directory's sealed copies, by ID.
 	parts map[string]string
 	// bundle is that of an application gate.
@@ -363,6 +367,13 @@ func (m *machine) start(dir string, kept *imitatedServer) error {
 	server := &imitatedServer{site: m.site, ServerConfig: m.files.ServerConfig(dir)}
 	if len(cfg.Instances) > 0 {
 		in := &cfg.Instances[0]
+		cfg.ProblemDetails = func() []*pb.Problem {
+			if !m.checkFails.Load() {
+				return nil
+			}
+			subject := problem.Server(server.Group, cfg.NodeID)
+			return []*pb.Problem{problem.New(problem.ServerCheckFails, subject, "its check fails").Proto()}
+		}
 		in.Attach.Fence = ""
 		in.Open = func(instance.Config) (instance.Instance, error) { return server, nil }
 		in.Kill = func(context.Context, string) error { return nil }

@@ -52,6 +52,7 @@ func Restart(ctx context.Context, options Options, group string, confirm func(qu
 	if err := r.checkVersionsStay(servers); err != nil {
 		return err
 	}
+	r.auditAs(ctx, "restart-"+group)
 
 	slices.SortStableFunc(servers, func(a, b server) int { return r.stopRank(a) - r.stopRank(b) })
 	for _, s := range servers {

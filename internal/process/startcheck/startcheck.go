@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -30,6 +31,9 @@ const (
 	// maxOutput is how much of the output is kept, and maxQuote how much of that is shown.
 	maxOutput, maxQuote = 4 << 10, 200
 )
+
+// firstProgram matches a script's first word after its plain assignments.
+var firstProgram = regexp.MustCompile(`^\s*(?:\w+=[\w./:,-]*\s+)*(?:exec\s+)?([\w./+-]+)(?:[\s;|&<>]|$)`)
 
 // Check is the check of one server. A nil one always passes.
 type Check struct {
@@ -103,7 +107,7 @@ func (c *Check) Now(ctx context.Context) string {
 func (c *Check) update(ctx context.Context) {
 	failure := ""
 	if err := c.execute(ctx); err != nil {
-		failure = fmt.Sprintf("its check (%s) %v", filepath.Base(c.command[0]), err)
+		failure = fmt.Sprintf("its check (%s) %v", c.name(), err)
 	}
 	if ctx.Err() != nil {
 		return // it was interrupted, which says nothing about the server
@@ -115,6 +119,18 @@ func (c *Check) update(ctx context.Context) {
 		c.log.Info("the model server's check passes again")
 	}
 	c.failure.Store(&failure)
+}
+
+// name returns the check's program, which for a shell's script is the first that it runs. It leaves
+// out variables and arguments, which may be secret.
+func (c *Check) name() string {
+	program := c.command[0]
+	if len(c.command) > 2 && c.command[1] == "-c" && filepath.Base(program) == "sh" {
+		if match := firstProgram.FindStringSubmatch(c.command[2]); match != nil {
+			program = match[1]
+		}
+	}
+	return filepath.Base(program)
 }
 
 // execute returns within the timeout, even if the command cannot be killed.

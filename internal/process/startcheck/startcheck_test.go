@@ -35,6 +35,18 @@ func TestNow_QuotesTheCauseUntilItPasses(t *testing.T) {
 	expectFailure(t, nil, "")
 }
 
+func TestNow_NamesTheProgramOfAScript(t *testing.T) {
+	for script, want := range map[string]string{
+		"false":                        "false",
+		"KEY=secret /bin/false -d 0":   "false",
+		"echo driver mismatch; exit 1": "echo",
+		"KEY='a secret' false":         "sh",
+	} {
+		c := New([]string{"/bin/sh", "-c", script}, t.TempDir(), slog.New(slog.DiscardHandler))
+		expectFailure(t, c, "its check ("+want+") fails")
+	}
+}
+
 func TestNow_NeverRunsTwiceAtOnce(t *testing.T) {
 	dir := t.TempDir()
 	const script = "mkdir running && sleep 0.05 && rmdir running"
