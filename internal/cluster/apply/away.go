@@ -44,6 +44,21 @@ func (r *Run) isDrained(h *host) bool {
 	return marked || h.drained()
 }
 
+// countUnavailable returns how many of a group's servers are broken or drained. Right after a drain,
+// status may still show its servers as ready.
+func (r *Run) countUnavailable(group string) int {
+	ready, broken := serversOfGroup(r.status, group)
+	count := len(broken)
+	for _, h := range r.hosts {
+		for _, id := range ready {
+			if h.drained() && h.has(findMember(r.status, id)) {
+				count++
+			}
+		}
+	}
+	return count
+}
+
 // Missing is Unreachable without the drained hosts, which are away on purpose.
 func (r *Run) Missing() error {
 	return unreachableError(slices.DeleteFunc(slices.Clone(r.hosts), r.isDrained))

@@ -77,14 +77,13 @@ func (c *versionChange) start(ctx context.Context, previous string, target *pb.M
 		return err
 	}
 
-	_, broken := serversOfGroup(c.status, c.group)
 	step := uint64(c.stepTimeout().Milliseconds())
 	plan := &pb.RolloutPlan{
 		BakeMs:           c.Rollout.GetBakeMs(),
 		MaxErrorPermille: c.Rollout.GetMaxErrorPermille(),
 		StepMs:           step,
 		WholeMs:          min(step*uint64(len(c.servers)+1), hastate.MaxPolicyMillis),
-		MaxUnavailable:   uint32(1 + len(broken)),
+		MaxUnavailable:   uint32(1 + c.countUnavailable(c.group)),
 		AllowSessionMove: c.Force,
 	}
 	request := &pb.StartRolloutRequest{Group: c.group, Target: target, Plan: plan}
