@@ -49,7 +49,7 @@ var gateMutants = []Mutant{
 			{
 				File: "gate/internal/clientside/retry.go",
 				Old:  `|| call.repeatable())`,
-				New:  `|| !balanced && call.repeatable())`,
+				New:  `|| call.balancing == nil && call.repeatable())`,
 			},
 		},
 		Guarantee: "G5",
