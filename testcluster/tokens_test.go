@@ -61,7 +61,7 @@ func TestTokens_AResumedResponseCountsOnce(t *testing.T) {
 					c.t.Errorf("the usage that the client asked for is missing: %s", body)
 				}
 				stream := make(chan string, 1)
-				go func() { stream <- ask(`,"stream":true`) }()
+				go func() { stream <- ask(`,"stream":true,"temperature":0`) }() // so that its length is always the same
 				wait.Elapse(500 * time.Millisecond)
 				servers := c.pool().Servers
 				c.all[servers[slices.IndexFunc(servers, func(s describe.Server) bool {

@@ -211,6 +211,15 @@ func TestNode_WhatIsSaidIsTrue(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	// The moves may have turned away all of the load so far.
+	const enough = 20
+	afterMoves := nodes[0].raft.AppliedIndex()
+	wait.Until(t, 10*time.Second, func() error {
+		if applied := nodes[0].raft.AppliedIndex() - afterMoves; applied < enough {
+			return fmt.Errorf("%d commands of the load were applied", applied)
+		}
+		return nil
+	})
 	close(stop)
 	all := finish()
 	if moved == 0 {

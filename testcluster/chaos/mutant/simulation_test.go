@@ -154,10 +154,14 @@ var simulationMutants = []Mutant{
 		Changes: replace("internal/health/tracker/stall.go", "return 2 * t.cfg.Prefill", "return ejectAfter"),
 	},
 	{
-		Name:    "kills-during-a-long-prompt",
-		Faults:  withoutFaults,
-		Check:   "a server that works is killed",
-		Changes: replace("internal/health/tracker/stall.go", "WorkTime = 300 * time.Second", "WorkTime = 30 * time.Second"),
+		Name:   "kills-during-a-long-prompt",
+		Faults: withoutFaults,
+		Check:  "a server that works is killed",
+		Changes: replace(
+			"internal/health/tracker/stall.go",
+			"WorkTime = 300 * time.Second",
+			"WorkTime = 30 * time.Second",
+		),
 	},
 
 	// Wrong servers.
@@ -189,10 +193,14 @@ var simulationMutants = []Mutant{
 		},
 	},
 	{
-		Name:    "stalls-the-last-server",
-		Faults:  withoutFaults,
-		Check:   "longest pause, p99",
-		Changes: replace(clientSide+"stall.go", "attempt.Outputs() == 0 && report.Causes.Has(attempt.Request.ID)", "false"),
+		Name:   "stalls-the-last-server",
+		Faults: withoutFaults,
+		Check:  "longest pause, p99",
+		Changes: replace(
+			clientSide+"stall.go",
+			"attempt.Outputs() == 0 && report.Causes.Has(attempt.Request.ID)",
+			"false",
+		),
 	},
 
 	// Spares.
