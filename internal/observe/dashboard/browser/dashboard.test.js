@@ -64,7 +64,8 @@ test("dashboard", async (t) => {
     await see("#plots figure", /Servers serving\s*1/); // so that a later sample shows the change of primary
     await see("#rollout", "no rollout");
     await see("#backups li", "good");
-    await page.locator("#certificates summary", { hasText: "5 valid" }).click();
+    // The certificate that has set the cluster up is listed too, for as long as it counts as in use.
+    await page.locator("#certificates summary", { hasText: /[56] valid/ }).click();
     await see("#certificates li", /Yours \(operator\)\s+expires in 89 days/);
     await see("#availability .figure", "%");
     assert.equal(await page.locator("#availability .days svg").count(), 30);
