@@ -72,7 +72,7 @@ func (a *app) lockoutCmd() *cobra.Command {
 		Short: "Lock out every operator who no longer has root on the hosts",
 		Long: `Give the fleet a new CA, replace the certificates of its nodes and stateful servers, and
 stop trusting the old CA. No request fails, and no model server restarts. First take ssh
-away from whoever leaves. The others run 'hactl login' or 'hactl apply' to get back in.
+away from an operator who leaves. The others run 'hactl login' or 'hactl apply' to get back in.
 
 Applications keep their API keys, bundles and ca.pem. When they all have the new bundle
 and ca.pem, --finish ends the old CA for them too.`,

@@ -47,7 +47,7 @@ func (s *Services) problems(st *pb.StatusResponse, there surroundings) []problem
 	return append(out, s.cfg.OtherProfiles()...)
 }
 
-// ownProblems is what this node has observed, for whoever asks any node. That there is no leader is
+// ownProblems is what this node has observed, for a client of any node. That there is no leader is
 // not among it: all would say it.
 func (s *Services) ownProblems() []problem.Problem {
 	out := slices.Concat(s.cfg.Problems(), s.gateProblems())
@@ -174,7 +174,7 @@ func rolloutProblems(g *pb.Group, instances []*pb.Instance, r *pb.Rollout) (out 
 	return out
 }
 
-// instanceProblems is what the instances of a group lack. While a rollout is under way, each of its
+// instanceProblems is what the instances of a group lack. During a rollout, each of its
 // two models will do. r may be nil.
 func instanceProblems(g *pb.Group, instances []*pb.Instance, r *pb.Rollout) (out []problem.Problem) {
 	desired := g.GetDesiredModel()

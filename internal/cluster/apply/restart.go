@@ -40,7 +40,7 @@ func Restart(ctx context.Context, options Options, group string, confirm func(qu
 		return err
 	}
 	defer r.Close(ctx)
-	// A host that is off starts its servers anew anyway.
+	// A host that is off starts its servers again anyway.
 	if err := unreachableError(slices.DeleteFunc(slices.Clone(r.hosts), r.isOff)); err != nil && !r.Force {
 		return err
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/hastate/hastate/internal/servers/weights"
 )
 
-// startingServers returns the servers of a host that this run starts anew, with their versions
+// startingServers returns the servers of a host that this run starts or restarts, with their versions
 // filled in.
 func (h *host) startingServers() (servers []provision.ServerConfig) {
 	interrupted := provision.Compare(h.Host, h.installed, h.wanted).Interrupted

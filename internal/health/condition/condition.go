@@ -50,7 +50,7 @@ const (
 	OnDemand Code = "on-demand"
 	// Unfenced means that it is READY, but cannot take over because it could not be fenced.
 	Unfenced Code = "unfenced"
-	// NeedsRestart means that only whoever starts it can give it the model that it should have.
+	// NeedsRestart means that only a restart can give it the model that it should have.
 	NeedsRestart Code = "needs-restart"
 	// NodeSilent means that its node does not respond. It is only in responses, never in the log.
 	NodeSilent Code = "node-silent"

@@ -2,7 +2,7 @@
 
 // Package baseline stores what a model server has shown while it was healthy, so that its node still
 // knows after a restart. The file is only a cache: if it is missing or damaged, the server is measured
-// anew.
+// again.
 package baseline
 
 import (
