@@ -147,12 +147,12 @@ func (t *Tracker) whyRestart() (code condition.Code, cause, reason string) {
 
 // describeStall is whyRestart for a stall.
 func (t *Tracker) describeStall() (code condition.Code, cause, reason string) {
-	limit := t.restartLimit()
+	limit := t.stall.limit
 	switch {
 	case t.stall.beganIdle:
 		const format = "%d consecutive canaries failed with no other requests visible, over at least %v: %s"
 		return condition.Stalled, CauseCanary, fmt.Sprintf(format, t.cfg.Canaries, limit, t.canary.missedError)
-	case t.mayBePrompt():
+	case t.stall.inPrompt:
 		const format = "the engine made no progress for %v, %s: if it can take that long, raise --instance-stall-prefill"
 		return condition.StalledInPrompt, CausePrefill, fmt.Sprintf(format, limit, OverPrompt)
 	}

@@ -36,6 +36,10 @@ type stall struct {
 	beganIdle bool
 	// restart is set once the stall has lasted too long.
 	restart bool
+	// limit and inPrompt are restartLimit and mayBePrompt at that moment. Later counts must not change
+	// what is said about it.
+	limit    time.Duration
+	inPrompt bool
 }
 
 // noteWait records that a request has waited for so long.
@@ -123,7 +127,11 @@ func (t *Tracker) checkStall() {
 	case !t.stall.ejected || !t.canariesCanRun():
 		t.stall.expire(t.now)
 	}
-	t.stall.restart = t.stall.restart || t.stallNeedsRestart()
+	if !t.stall.restart && t.stallNeedsRestart() {
+		t.stall.restart = true
+		t.stall.limit = t.restartLimit()
+		t.stall.inPrompt = t.mayBePrompt()
+	}
 }
 
 // requestsShowStall reports whether the requests that wait are enough to eject the server.

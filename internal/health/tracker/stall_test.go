@@ -74,6 +74,10 @@ func TestStall_TheUsersLimitsWin(t *testing.T) {
 	w.result = errHangs
 	w.becomes(restarted, 12*second, 15*second, w.pauses)
 	w.wantCause(condition.Stalled, "no progress for 12s")
+	w.reading.Steps++ // a canary's, which reaches no client
+	w.reading.Turnover++
+	w.stays(restarted, interval, w.pauses)
+	w.wantCause(condition.Stalled, "no progress for 12s")
 
 	w = newWorld(t, Config{Limits: limits})
 	w.run(time.Minute, nil)
