@@ -6,7 +6,6 @@ package config
 
 import (
 	"fmt"
-	"time"
 
 	"github.com/spf13/pflag"
 
@@ -108,13 +107,13 @@ func BindFlags(fs *pflag.FlagSet, o *Options, in *Instance) {
 	fs.StringVar(&in.KeyFile, "instance-api-key-file", in.KeyFile,
 		"file with the model server's API key; reloaded when it changes (presets and http)")
 	fs.DurationVar(&in.Stall.Decode, "instance-stall-decode", in.Stall.Decode,
-		stallUsage("while generating tokens", verdict.Defaults.Decode))
+		stallUsage("while generating tokens", "the same as --instance-stall-prefill"))
 	fs.DurationVar(&in.Stall.Prefill, "instance-stall-prefill", in.Stall.Prefill,
-		stallUsage("while it may be processing a prompt", verdict.Defaults.Prefill)+
+		stallUsage("while it may be processing a prompt", verdict.Defaults.Prefill.String())+
 			"; must exceed the longest prefill, unless the server reports prefill progress, as vllm, "+
 			"sglang and llamacpp do")
 	fs.DurationVar(&in.Stall.Idle, "instance-stall-idle", in.Stall.Idle,
-		stallUsage("on a canary request while otherwise idle", verdict.Defaults.Idle))
+		stallUsage("on a canary request while otherwise idle", verdict.Defaults.Idle.String()))
 	fs.DurationVar(
 		&in.Canary.Interval,
 		"instance-canary-interval",
@@ -148,9 +147,9 @@ func BindFlags(fs *pflag.FlagSet, o *Options, in *Instance) {
 }
 
 // stallUsage is the text of a flag that says for how long an engine may stand still.
-func stallUsage(when string, value time.Duration) string {
-	return fmt.Sprintf("how long the engine may make no progress %s before it counts as hung (not for grpc; 0: %v)",
-		when, value)
+func stallUsage(when, byDefault string) string {
+	return fmt.Sprintf("how long the engine may make no progress %s before it counts as hung (not for grpc; 0: %s)",
+		when, byDefault)
 }
 
 // instanceFlags are the flags that describe the one instance.
