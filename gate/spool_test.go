@@ -261,7 +261,7 @@ func TestUpload_ManyWaitForThePool(t *testing.T) {
 			wait.Elapse(time.Second)
 		}
 
-		// Two gates compete for six places, so that servers refuse uploads as full.
+		// Two gates compete for six slots, so that servers refuse uploads as full.
 		member := &uploadRig{t: t, address: rig.nodes[0].Address}
 		form := uploadForm(spooled, "whisper", "file")
 		var clients sync.WaitGroup

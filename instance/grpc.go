@@ -51,10 +51,10 @@ type grpcInstance struct {
 	live chan struct{}
 	// heard is the newest status that came over it, nil if none has.
 	heard *Status
-	// witnessed: the server was heard over the last such connection, and has ended it.
+	// sawEnd: the server was heard over the last such connection, and has ended it.
 	// Otherwise nobody has seen a process end: a port that refuses may be that of one
 	// that was shutting down before this node was started.
-	witnessed bool
+	sawEnd bool
 }
 
 func openGRPC(cfg Config) *grpcInstance {
@@ -215,8 +215,8 @@ func (g *grpcInstance) newestReading() (reading uint64, age time.Duration, asked
 	return g.reading, age, g.info != nil
 }
 
-// errUnwitnessed is why a port that refuses proves nothing.
-var errUnwitnessed = errors.New(
+// errEndNotSeen is why a port that refuses proves nothing.
+var errEndNotSeen = errors.New(
 	"the model server refuses connections, but this node did not see it exit: it may be shutting down",
 )
 
@@ -243,10 +243,10 @@ func (g *grpcInstance) gone(ctx context.Context) (bool, error) {
 		}
 	}
 	g.mu.Lock()
-	witnessed := g.witnessed
+	sawEnd := g.sawEnd
 	g.mu.Unlock()
-	if !witnessed {
-		return false, fmt.Errorf("%w: %w", errUnwitnessed, err)
+	if !sawEnd {
+		return false, fmt.Errorf("%w: %w", errEndNotSeen, err)
 	}
 	g.forget()
 	return true, err

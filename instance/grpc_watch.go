@@ -116,7 +116,7 @@ func (p *pace) next() time.Duration { return p.backoff.Next() }
 func (g *grpcInstance) absent(err error) event {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.witnessed {
+	if g.sawEnd {
 		return event{kind: gone, reason: text(err.Error())}
 	}
 	return event{kind: failed, reason: text(err.Error())}
@@ -155,18 +155,18 @@ func (g *grpcInstance) session(ctx context.Context, emit func(event) bool) (err 
 
 // setLive notes that there is a connection; the returned function, that there is none any
 // more, and whether the server, which was heard over it, has ended it.
-func (g *grpcInstance) setLive() (end func(witnessed bool)) {
+func (g *grpcInstance) setLive() (end func(sawEnd bool)) {
 	live := make(chan struct{})
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.live = live
 	g.heard = nil
-	g.witnessed = false
-	return func(witnessed bool) {
+	g.sawEnd = false
+	return func(sawEnd bool) {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		close(live)
-		g.witnessed = witnessed
+		g.sawEnd = sawEnd
 		if g.live == live {
 			g.live = nil
 			g.heard = nil

@@ -13,7 +13,7 @@ func TestBlockedServers_TakeRequestsThatTheirGatesHadRefused(t *testing.T) {
 	sleeper := site{delay: 2 * ms, outages: []outage{{kind: asleep, at: 4 * s, length: 25 * s}}}
 	sc := &scenario{
 		hosts:  []int{0, 0, 1, 1},
-		engine: engineSpec{kind: serialServer, seats: 1, step: s, restart: 4 * s},
+		engine: engineSpec{kind: serialServer, slots: 1, step: s, restart: 4 * s},
 		sites:  []site{{member: -1}, sleeper},
 	}
 	batch := client{name: "embeddings", key: "alice", site: 1, concurrency: 128}

@@ -198,7 +198,7 @@ func (n *node) startGate() {
 			AwaitLease: func(context.Context, uint64) bool { return false },
 		}
 		if c.engine.declared {
-			in.Capacity = c.engine.seats
+			in.Capacity = c.engine.slots
 		}
 		cfg.Instances = []gate.Instance{in}
 	}

@@ -184,7 +184,7 @@ func (e *engine) writeMetrics(w io.Writer) {
 		sample("request_success_total", c.finished)
 
 		// As in a model that keeps a window of each prompt, reading more of one does not change this.
-		usage := float64(c.running) / float64(e.run.engine.seats)
+		usage := float64(c.running) / float64(e.run.engine.slots)
 		fmt.Fprintf(w, "vllm:kv_cache_usage_perc{engine=\"%d\"} %g\n", rank, usage)
 	}
 }

@@ -25,8 +25,8 @@ func prefixOf(id int, j job) prefix {
 	return prefix{}
 }
 
-// useCache reports whether a request that gets a seat finds its prefix in the cache, and leaves it
-// there. vLLM's cache is large enough for all. Each seat of a chat server has only its last prompt, and
+// useCache reports whether a request that gets a slot finds its prefix in the cache, and leaves it
+// there. vLLM's cache is large enough for all. Each slot of a chat server has only its last prompt, and
 // a request that finds its own in none takes the first free one, as in Ollama. It needs mu.
 func (e *engine) useCache(q *sequence) (hit bool) {
 	if e.run.engine.kind != chatServer {
@@ -36,17 +36,17 @@ func (e *engine) useCache(q *sequence) (hit bool) {
 	}
 
 	var free []int
-	for slot := range e.slots {
+	for slot := range e.slotPrompts {
 		if !slices.ContainsFunc(e.running, func(other *sequence) bool { return other.slot == slot }) {
 			free = append(free, slot)
 		}
 	}
-	match := slices.IndexFunc(free, func(slot int) bool { return e.slots[slot] == q.prefix })
+	match := slices.IndexFunc(free, func(slot int) bool { return e.slotPrompts[slot] == q.prefix })
 	hit = match >= 0 && q.prefix != prefix{}
 	q.slot = free[0]
 	if hit {
 		q.slot = free[match]
 	}
-	e.slots[q.slot] = q.prefix
+	e.slotPrompts[q.slot] = q.prefix
 	return hit
 }

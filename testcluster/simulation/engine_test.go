@@ -26,9 +26,9 @@ const (
 	noJob = -1
 )
 
-// engine is a model server with a batching scheduler like vLLM's: a number of seats, priorities,
+// engine is a model server with a batching scheduler like vLLM's: a number of slots, priorities,
 // and one adapter at a time. Requests that wait for the adapter slot do not block those behind
-// them. Its data-parallel engines are called ranks, and divide the seats among them.
+// them. Its data-parallel engines are called ranks, and divide the slots among them.
 type engine struct {
 	run     *run
 	name    string
@@ -40,7 +40,7 @@ type engine struct {
 	http *http.Server
 	// exited is closed when the current process exits.
 	exited chan struct{}
-	seats  int
+	slots  int
 	// requests has all that the front end has received and not fully answered.
 	requests []*sequence
 	waiting  []*sequence
@@ -51,9 +51,9 @@ type engine struct {
 	// entry.
 	counters [maxRanks]counters
 	gauges   []gauges
-	// cached is the prompt cache of vLLM, and slots that of a chat server.
-	cached map[prefix]bool
-	slots  []prefix
+	// cached is the prompt cache of vLLM, and slotPrompts that of a chat server.
+	cached      map[prefix]bool
+	slotPrompts []prefix
 	// compiled is set once it has compiled the kernel that some jobs need. That survives a restart.
 	compiled bool
 	// finishedJobs has an entry for each background job of the process.
@@ -94,12 +94,12 @@ type sequence struct {
 	job
 	id   int
 	rank int
-	// slot is its seat in a chat server.
+	// slot is the index of its slot in a chat server.
 	slot int
 	// promptTokens is the length of its prompt, which begins with prefix.
 	promptTokens int
 	prefix       prefix
-	// queued is set once the scheduler has seen it, and has had no seat for it.
+	// queued is set once the scheduler has seen it, and has had no slot for it.
 	queued bool
 	// left is the number of tokens that it still needs.
 	left int
@@ -115,7 +115,7 @@ func newEngine(r *run, index int) *engine {
 	e := &engine{
 		run:     r,
 		name:    serverName(index),
-		seats:   r.engine.seats,
+		slots:   r.engine.slots,
 		wake:    make(chan struct{}, 1),
 		exited:  make(chan struct{}),
 		version: "m:v1",
@@ -149,7 +149,7 @@ func (e *engine) start(address string) {
 	e.counters = [maxRanks]counters{}
 	e.gauges = []gauges{{}}
 	e.cached = map[prefix]bool{}
-	e.slots = make([]prefix, e.run.engine.seats)
+	e.slotPrompts = make([]prefix, e.run.engine.slots)
 	e.finishedJobs = map[int]bool{}
 	e.run.tasks.Go(func() { _ = server.Serve(l) })
 }
@@ -225,7 +225,7 @@ func (e *engine) admissible(model string, rank int) bool {
 	return model == baseModel || !slices.ContainsFunc(e.running, hasOtherAdapter)
 }
 
-// schedule fills the free seats, and returns how long the step takes.
+// schedule fills the free slots, and returns how long the step takes.
 func (e *engine) schedule() (takes time.Duration, busy bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -235,10 +235,10 @@ func (e *engine) schedule() (takes time.Duration, busy bool) {
 	}
 
 	taken := countByRank(e.running)
-	seatsPerRank := e.seats / e.run.engine.rankCount()
+	slotsPerRank := e.slots / e.run.engine.rankCount()
 	slices.SortStableFunc(e.waiting, func(a, b *sequence) int { return a.priority - b.priority })
 	e.waiting = slices.DeleteFunc(e.waiting, func(q *sequence) bool {
-		if taken[q.rank] >= seatsPerRank || e.stall.hung[q.rank] || !e.admissible(q.model, q.rank) {
+		if taken[q.rank] >= slotsPerRank || e.stall.hung[q.rank] || !e.admissible(q.model, q.rank) {
 			q.queued = true
 			return false
 		}
@@ -254,7 +254,7 @@ func (e *engine) schedule() (takes time.Duration, busy bool) {
 	return takes, busy
 }
 
-// admit gives a request a seat, and returns by how much it lengthens the step. It needs mu.
+// admit gives a request a slot, and returns by how much it lengthens the step. It needs mu.
 func (e *engine) admit(q *sequence) (blocks time.Duration) {
 	hit := e.useCache(q)
 	e.running = append(e.running, q)

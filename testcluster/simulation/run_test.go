@@ -149,9 +149,9 @@ func (r *run) inject(f fault, a access) {
 		}
 		r.sleepUntil(f.at + f.length)
 	case slowSpell:
-		e.change(func() { e.seats = 2 })
+		e.change(func() { e.slots = 2 })
 		r.sleepUntil(f.at + f.length)
-		e.change(func() { e.seats = r.engine.seats })
+		e.change(func() { e.slots = r.engine.slots })
 	case reload:
 		e.change(func() { e.draining = true })
 		a.reload(f.server)

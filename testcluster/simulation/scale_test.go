@@ -11,12 +11,12 @@ import (
 	"github.com/hastate/hastate/internal/testutil/exhaustive"
 )
 
-// largePool has chats from four applications that fill four fifths of the seats. Half of them have
+// largePool has chats from four applications that fill four fifths of the slots. Half of them have
 // long prompts.
 func largePool(servers, turns int) *scenario {
-	const applications, seats = 4, 8
+	const applications, slots = 4, 8
 	d := dice{rand.New(rand.NewPCG(1, 0))}
-	sc := &scenario{engine: engineSpec{seats: seats, step: 250 * ms}, sites: []site{{member: -1}}}
+	sc := &scenario{engine: engineSpec{slots: slots, step: 250 * ms}, sites: []site{{member: -1}}}
 	for i := range servers {
 		sc.hosts = append(sc.hosts, i/8)
 	}
@@ -25,7 +25,7 @@ func largePool(servers, turns int) *scenario {
 			name:        "chats",
 			key:         "alice",
 			site:        len(sc.sites),
-			concurrency: servers * seats * 4 / 5 / applications,
+			concurrency: servers * slots * 4 / 5 / applications,
 		}
 		sc.sites = append(sc.sites, site{delay: ms})
 		sc.add(d, c, turns*c.concurrency, job{tokens: 12, stream: true, conversation: i % 2})

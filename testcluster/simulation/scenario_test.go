@@ -45,7 +45,7 @@ type serverKind int
 
 const (
 	vllmServer serverKind = iota
-	// chatServer is like Ollama: each seat has its own prompt cache.
+	// chatServer is like Ollama: each slot has its own prompt cache.
 	chatServer
 	// serialServer embeds in its event loop, so even a health probe waits for all earlier requests.
 	serialServer
@@ -81,8 +81,8 @@ type engineSpec struct {
 	earlyEvent bool
 	// responses is set if clients stream text with the Responses API.
 	responses bool
-	seats     int
-	// declared is set if the operator has told the gates the number of seats.
+	slots     int
+	// declared is set if the operator has told the gates the number of slots.
 	declared bool
 	// step is the time for one token of each running request, and lag is the age of the gauges.
 	step, lag, restart time.Duration
@@ -230,7 +230,7 @@ func (sc *scenario) drawSituation(d dice, of situation, f fault) {
 	sc.engine = engineSpec{
 		kind:      pick(d, of.kinds...),
 		container: d.chance(25),
-		seats:     pick(d, 4, 16, 32, 256),
+		slots:     pick(d, 4, 16, 32, 256),
 		declared:  d.chance(15),
 		step:      d.between(100*ms, 250*ms),
 		lag:       pick(d, 0, 0, 0, 3*s),
@@ -238,9 +238,9 @@ func (sc *scenario) drawSituation(d dice, of situation, f fault) {
 	}
 	switch sc.engine.kind {
 	case chatServer:
-		sc.engine.seats = pick(d, 1, 4)
+		sc.engine.slots = pick(d, 1, 4)
 	case serialServer:
-		sc.engine.seats = 1
+		sc.engine.slots = 1
 	default:
 	}
 	switch d.IntN(8) {
@@ -287,7 +287,7 @@ func (sc *scenario) addSteady(d dice, until time.Duration, j job) {
 // drawClients adds ordinary traffic.
 func (sc *scenario) drawClients(d dice) {
 	key, where, alone := "alice", d.IntN(len(sc.sites)), d.chance(50)
-	capacity := min(sc.engine.seats*len(sc.hosts), 48)
+	capacity := min(sc.engine.slots*len(sc.hosts), 48)
 	for i := range pick(d, 1, 2, 3) {
 		if i > 0 && !alone {
 			key, where = pick(d, "alice", "bob", "carol"), d.IntN(len(sc.sites))
@@ -367,8 +367,8 @@ func (sc *scenario) String() string {
 	e := sc.engine
 	lines := []string{
 		fmt.Sprintf("seed %d: %s", sc.seed, sc.situation.name),
-		fmt.Sprintf("servers on hosts %v with %d seats (declared: %v), %v a step, gauges %v late, %v to restart",
-			sc.hosts, e.seats, e.declared, e.step, e.lag, e.restart),
+		fmt.Sprintf("servers on hosts %v with %d slots (declared: %v), %v a step, gauges %v late, %v to restart",
+			sc.hosts, e.slots, e.declared, e.step, e.lag, e.restart),
 		fmt.Sprintf("%v with %d engines each (in a container: %v, early events: %v, Responses: %v, incurable: %v)",
 			e.kind, e.rankCount(), e.container, e.earlyEvent, e.responses, sc.incurable),
 	}

@@ -190,7 +190,7 @@ func drawCrashes(sc *scenario, d dice, f fault) {
 		sc.plant(f, crash)
 		next.at = f.at + d.between(300*ms, 3*s)
 	case 1: // the second server fails with a queue, when the first is back
-		sc.engine.seats = min(sc.engine.seats, 4)
+		sc.engine.slots = min(sc.engine.slots, 4)
 		sc.engine.restart = 15 * s
 		c := client{name: "long streams", key: "bob", site: d.IntN(len(sc.sites)), concurrency: 16}
 		sc.add(d, c, c.concurrency, job{tokens: int(20 * s / sc.engine.step), stream: true})

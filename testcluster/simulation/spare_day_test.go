@@ -24,7 +24,7 @@ type dayModel struct {
 
 // A day in steps of a second, with the real decisions and a queue in place of gates.
 func TestSpare_DoesNotFlapInADayAtCapacity(t *testing.T) {
-	const day, seats, meanLength = 24 * 3600, 8, 20
+	const day, slots, meanLength = 24 * 3600, 8, 20
 	shortest, most := day, 0
 	for seed := range uint64(24) {
 		d := dice{rand.New(rand.NewPCG(seed, 0))}
@@ -38,11 +38,11 @@ func TestSpare_DoesNotFlapInADayAtCapacity(t *testing.T) {
 		var starts []int
 		for now := range day {
 			for i, m := range models {
-				capacity := seats
+				capacity := slots
 				if m.self.GetState() == spare.Serving {
 					capacity *= 2
 				}
-				rate := level * (1 + 0.2*math.Sin(2*math.Pi*(float64(now)/period+float64(i)/2))) * seats / meanLength
+				rate := level * (1 + 0.2*math.Sin(2*math.Pi*(float64(now)/period+float64(i)/2))) * slots / meanLength
 				for range 10 {
 					if d.Float64() < rate/10 {
 						m.requests = append(m.requests, 1+d.IntN(2*meanLength-1))

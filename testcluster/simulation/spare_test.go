@@ -61,8 +61,8 @@ func drawSpares(sc *scenario, d dice, f fault) {
 	if len(sc.faults) == 0 && d.chance(70) {
 		sc.faults = []fault{{pick(d, crash, hangHost, hangHost), 0, f.at, pick(d, 20*s, 60*s, 120*s)}}
 	}
-	if sc.engine.seats <= 16 && d.chance(40) {
-		c := client{name: "overload", key: "bob", concurrency: 2 * sc.engine.seats * len(sc.hosts)}
+	if sc.engine.slots <= 16 && d.chance(40) {
+		c := client{name: "overload", key: "bob", concurrency: 2 * sc.engine.slots * len(sc.hosts)}
 		sc.add(d, c, 3*c.concurrency, job{tokens: int(8 * s / sc.engine.step), stream: d.chance(50)})
 	}
 	c := client{name: "steady chats", key: "alice", concurrency: 1, pause: 5 * s}

@@ -21,8 +21,8 @@ const sdkTries = 3
 // SDKs. A conversation or a background job stays with its server while that one's port is open.
 type direct struct {
 	run *run
-	// places has a value for each request, if the operator has set a hard limit.
-	places chan struct{}
+	// slots has a value for each request, if the operator has set a hard limit.
+	slots chan struct{}
 	// run.mu guards the fields below.
 	connections []int
 	withdrawn   []bool
@@ -35,7 +35,7 @@ func openDirect(r *run) access {
 	r.isTwin = true
 	return &direct{
 		run:         r,
-		places:      make(chan struct{}, r.engine.seats*len(r.engines)),
+		slots:       make(chan struct{}, r.engine.slots*len(r.engines)),
 		connections: make([]int, len(r.engines)),
 		withdrawn:   make([]bool, len(r.engines)),
 		homes:       map[prefix]int{},
@@ -102,8 +102,8 @@ func (d *direct) transport(site int) http.RoundTripper {
 	return roundTripper(func(req *http.Request) (*http.Response, error) {
 		if d.run.engine.hardLimit() {
 			select {
-			case d.places <- struct{}{}:
-				context.AfterFunc(req.Context(), func() { <-d.places })
+			case d.slots <- struct{}{}:
+				context.AfterFunc(req.Context(), func() { <-d.slots })
 			case <-req.Context().Done():
 				return nil, req.Context().Err()
 			}

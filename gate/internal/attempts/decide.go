@@ -113,8 +113,8 @@ type State struct {
 	Alternative bool
 	// Racing is set if a second attempt is running.
 	Racing bool
-	// Spare is set if this is that second attempt.
-	Spare bool
+	// Second is set if this is that second attempt.
+	Second bool
 	// MayDetach is set if the request may finish on a former primary.
 	MayDetach bool
 	// SurvivesDemotion is set if the local server keeps working on its requests when it is demoted.
@@ -145,7 +145,7 @@ func Decide(e Event, s State) Action {
 		return s.cancelIf(!leased)
 	case Unreachable:
 		if balanced { // TCP survives a dropout. Only a fallback, which cannot race, is a reason to leave.
-			return s.escapeIf(!s.Racing && !s.Spare)
+			return s.escapeIf(!s.Racing && !s.Second)
 		}
 		return s.cancelIf(!leased)
 	case Abandoned:
@@ -157,7 +157,7 @@ func Decide(e Event, s State) Action {
 	case LeasePaused, Overdue:
 		return s.escapeIf(leased)
 	case Silent, Stalled:
-		if s.Spare { // it makes way for another
+		if s.Second { // it makes way for another
 			return s.escapeIf(balanced)
 		}
 		if s.escapeIf(balanced && !s.Racing) == Move {

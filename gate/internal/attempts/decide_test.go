@@ -65,18 +65,18 @@ var rules = []struct {
 	{Overdue, []Kind{Leased}, "alternative", escape},
 
 	{Silent, []Kind{Balanced}, "last", keep},
-	{Silent, []Kind{Balanced}, "spare alternative", escape},
+	{Silent, []Kind{Balanced}, "second alternative", escape},
 	{Silent, []Kind{Balanced}, "racing", keep},
 	{Silent, []Kind{Balanced}, "alternative", ".RRRRR"},
 
 	{Stalled, []Kind{Balanced}, "last", keep},
-	{Stalled, []Kind{Balanced}, "spare alternative", escape},
-	{Stalled, []Kind{Balanced}, "spare", keep},
+	{Stalled, []Kind{Balanced}, "second alternative", escape},
+	{Stalled, []Kind{Balanced}, "second", keep},
 	{Stalled, []Kind{Balanced}, "racing", keep},
 	{Stalled, []Kind{Balanced}, "alternative", ".RRRRR"},
 
 	{Unreachable, []Kind{Balanced}, "racing", keep},
-	{Unreachable, []Kind{Balanced}, "spare", keep},
+	{Unreachable, []Kind{Balanced}, "second", keep},
 	{Unreachable, []Kind{Balanced}, "last", keep},
 	{Unreachable, []Kind{Balanced}, "alternative", escape},
 	{Unreachable, []Kind{Unleased}, "last", cut},
@@ -90,7 +90,7 @@ func wantedRow(e Event, s State) string {
 		"detach":      s.MayDetach,
 		"survives":    s.SurvivesDemotion,
 		"racing":      s.Racing,
-		"spare":       s.Spare,
+		"second":      s.Second,
 	}
 	for _, r := range rules {
 		if r.event == e &&
@@ -114,7 +114,7 @@ func TestDecide_EveryCell(t *testing.T) {
 					MayDetach:        flags&4 != 0,
 					SurvivesDemotion: flags&8 != 0,
 					Racing:           flags&16 != 0,
-					Spare:            flags&32 != 0,
+					Second:           flags&32 != 0,
 				}
 				want, got := wantedRow(e, s), ""
 				for s.Recovery = None; s.Recovery <= ResumeAtRisk; s.Recovery++ {

@@ -72,10 +72,10 @@ type Report struct {
 	Queued int `json:"queued,omitempty"`
 	// OtherAdapters is how many of the Running requests may have to wait for their adapter.
 	OtherAdapters int `json:"other_adapters,omitempty"`
-	// MostSeated is Window.MostSeated. It is 0 for a server without gauges.
-	MostSeated int `json:"most_seated,omitempty"`
-	// Seats is Window.Seats.
-	Seats int `json:"seats,omitempty"`
+	// PeakRunning is Window.PeakRunning. It is 0 for a server without gauges.
+	PeakRunning int `json:"most_seated,omitempty"`
+	// Slots is Window.Slots.
+	Slots int `json:"seats,omitempty"`
 	// Unlimited counts the requests that came while no Window applied, or only a guessed one. That
 	// includes those from before a reload, which are not in Running.
 	Unlimited int `json:"unlimited,omitempty"`
@@ -143,7 +143,7 @@ func Even(servers []Server) {
 		return
 	}
 	bySize := !slices.ContainsFunc(servers, func(s Server) bool { return s.Window == 0 })
-	largest := mostSeats(servers)
+	largest := mostSlots(servers)
 	load := func(s Server) float64 {
 		if s.Degraded != "" {
 			return math.Inf(1)
@@ -161,23 +161,23 @@ func (s Server) passable() float64 {
 	return mayBePassed * float64(min(s.OtherAdapters, s.Queued, s.Running))
 }
 
-// provenSeats is how many requests the server is known to run at once. Its gate's count is the second
+// provenSlots is how many requests the server is known to run at once. Its gate's count is the second
 // choice, because that includes requests which the gauges do not show as queued yet.
-func (s Server) provenSeats() int { return cmp.Or(s.MostSeated, s.Running-s.Queued) }
+func (s Server) provenSlots() int { return cmp.Or(s.PeakRunning, s.Running-s.Queued) }
 
 // size is the window by which a server's load is compared. The learned window of one that has not
-// been full is only a guess. It counts as that of largest, which has the most Seats, until the
+// been full is only a guess. It counts as that of largest, which has the most Slots, until the
 // server runs more than those.
 func (s Server) size(largest Server) int {
-	if s.Learned && s.Seats == 0 && largest.Seats > 0 && s.provenSeats() <= largest.Seats {
+	if s.Learned && s.Slots == 0 && largest.Slots > 0 && s.provenSlots() <= largest.Slots {
 		return min(s.Window, largest.Window)
 	}
 	return s.Window
 }
 
-// mostSeats returns the server with the most Seats. There must be one.
-func mostSeats(servers []Server) Server {
-	return slices.MaxFunc(servers, func(a, b Server) int { return cmp.Compare(a.Seats, b.Seats) })
+// mostSlots returns the server with the most Slots. There must be one.
+func mostSlots(servers []Server) Server {
+	return slices.MaxFunc(servers, func(a, b Server) int { return cmp.Compare(a.Slots, b.Slots) })
 }
 
 // LimitGuesses reduces the guessed window of each server with a queue to that of the largest one that
@@ -186,7 +186,7 @@ func LimitGuesses(servers []Server) {
 	if len(servers) == 0 {
 		return
 	}
-	largest := mostSeats(servers)
+	largest := mostSlots(servers)
 	for i, server := range servers {
 		if server.Queued > 0 {
 			servers[i].Window = server.size(largest)
@@ -248,23 +248,23 @@ func Limit(servers []Server, s Server) int {
 	}
 
 	limit := cmp.Or(s.Capacity, int(overload*fairShare)+slack)
-	if seats := Seats(servers, s); seats > 0 {
-		return min(limit, max(seats, int(fairShare)+1))
+	if slots := Slots(servers, s); slots > 0 {
+		return min(limit, max(slots, int(fairShare)+1))
 	}
 	return limit
 }
 
-// Seats estimates how many requests s runs at once, or returns 0. Until it has been full itself, it
+// Slots estimates how many requests s runs at once, or returns 0. Until it has been full itself, it
 // is assumed to be as large as the largest server that has, unless it runs more than that.
-func Seats(servers []Server, s Server) int {
+func Slots(servers []Server, s Server) int {
 	largest := 0
 	for _, other := range servers {
-		largest = max(largest, other.Seats)
+		largest = max(largest, other.Slots)
 	}
-	if s.provenSeats() > largest {
-		return s.Seats
+	if s.provenSlots() > largest {
+		return s.Slots
 	}
-	return cmp.Or(s.Seats, largest)
+	return cmp.Or(s.Slots, largest)
 }
 
 // Queue returns the server at which a request waits when all are full and have no Window: the

@@ -47,7 +47,7 @@ func TestQueue_BoundsOneHotConversation(t *testing.T) {
 	}
 }
 
-func TestLimit_RemembersTheSeats(t *testing.T) {
+func TestLimit_RemembersTheSlots(t *testing.T) {
 	for name, c := range map[string]struct{ own, other, running, want int }{
 		"no server has been full":  {0, 0, 3, 7},
 		"it has been full":         {4, 0, 3, 4},
@@ -57,8 +57,8 @@ func TestLimit_RemembersTheSeats(t *testing.T) {
 		"all have more to do":      {4, 4, 9, 10},
 	} {
 		servers := three(
-			Report{Running: c.running, Seats: c.own},
-			Report{Running: c.running, Seats: c.other},
+			Report{Running: c.running, Slots: c.own},
+			Report{Running: c.running, Slots: c.other},
 			Report{Running: c.running},
 		)
 		if got := Limit(servers, servers[0]); got != c.want {
@@ -67,10 +67,10 @@ func TestLimit_RemembersTheSeats(t *testing.T) {
 	}
 }
 
-func TestSeats_RequestsThatGaugesDoNotShowYetMayBeWaiting(t *testing.T) {
-	servers := three(Report{Running: 7, MostSeated: 4}, Report{Seats: 4}, Report{})
-	if got := Seats(servers, servers[0]); got != 4 {
-		t.Errorf("%d seats, want 4", got)
+func TestSlots_RequestsThatGaugesDoNotShowYetMayBeWaiting(t *testing.T) {
+	servers := three(Report{Running: 7, PeakRunning: 4}, Report{Slots: 4}, Report{})
+	if got := Slots(servers, servers[0]); got != 4 {
+		t.Errorf("%d slots, want 4", got)
 	}
 }
 
@@ -79,14 +79,14 @@ func TestEven_AGuessedWindowDoesNotMakeAServerLarger(t *testing.T) {
 		report Report
 		want   string
 	}{
-		"it has not been full":       {Report{Running: 6, MostSeated: 4, Window: 16, Learned: true}, "b"},
-		"it runs more than others":   {Report{Running: 6, MostSeated: 6, Window: 16, Learned: true}, "a"},
-		"it was full at a high load": {Report{Running: 4, MostSeated: 4, Window: 16, Learned: true, Seats: 15}, "a"},
-		"it has run more before":     {Report{Running: 4, MostSeated: 45, Window: 68, Learned: true}, "a"},
+		"it has not been full":       {Report{Running: 6, PeakRunning: 4, Window: 16, Learned: true}, "b"},
+		"it runs more than others":   {Report{Running: 6, PeakRunning: 6, Window: 16, Learned: true}, "a"},
+		"it was full at a high load": {Report{Running: 4, PeakRunning: 4, Window: 16, Learned: true, Slots: 15}, "a"},
+		"it has run more before":     {Report{Running: 4, PeakRunning: 45, Window: 68, Learned: true}, "a"},
 		"it has release 0.5.0":       {Report{Running: 20, Window: 68, Learned: true}, "a"},
-		"its capacity is declared":   {Report{Running: 4, MostSeated: 4, Window: 16}, "a"},
+		"its capacity is declared":   {Report{Running: 4, PeakRunning: 4, Window: 16}, "a"},
 	} {
-		small := Report{Running: 3, MostSeated: 3, Window: 5, Learned: true, Seats: 4}
+		small := Report{Running: 3, PeakRunning: 3, Window: 5, Learned: true, Slots: 4}
 		servers := three(c.report, small, small)
 		Even(servers)
 		if servers[0].Node != c.want {
@@ -156,15 +156,15 @@ func TestOverflow_DisplacesTheSameConversation(t *testing.T) {
 }
 
 func TestLimitGuesses(t *testing.T) {
-	full := Server{Report: Report{Learned: true, Window: 5, Seats: 4}}
+	full := Server{Report: Report{Learned: true, Window: 5, Slots: 4}}
 	for name, c := range map[string]struct {
 		report Report
 		want   int
 	}{
-		"it has a queue at the same load": {Report{Learned: true, Window: 16, MostSeated: 4, Queued: 2}, 5},
-		"it has no queue":                 {Report{Learned: true, Window: 16, MostSeated: 4}, 16},
-		"it has run more":                 {Report{Learned: true, Window: 16, MostSeated: 5, Queued: 2}, 16},
-		"its capacity is declared":        {Report{Window: 16, MostSeated: 4, Queued: 2}, 16},
+		"it has a queue at the same load": {Report{Learned: true, Window: 16, PeakRunning: 4, Queued: 2}, 5},
+		"it has no queue":                 {Report{Learned: true, Window: 16, PeakRunning: 4}, 16},
+		"it has run more":                 {Report{Learned: true, Window: 16, PeakRunning: 5, Queued: 2}, 16},
+		"its capacity is declared":        {Report{Window: 16, PeakRunning: 4, Queued: 2}, 16},
 	} {
 		servers := []Server{full, {Report: c.report}}
 		LimitGuesses(servers)

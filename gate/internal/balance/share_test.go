@@ -13,7 +13,7 @@ func TestBelowShare(t *testing.T) {
 	}{
 		"two clients beside one":    {Report{Others: 1, OtherClients: 1}, 2, 20},
 		"one client beside two":     {Report{Others: 1, OtherClients: 2}, 1, 10},
-		"more clients than places":  {Report{Others: 1, OtherClients: 99}, 1, 1},
+		"more clients than slots":   {Report{Others: 1, OtherClients: 99}, 1, 1},
 		"a server of release 0.5.0": {Report{Others: 1}, 10, 15},
 		"a gate of release 0.5.0":   {Report{Others: 1, OtherClients: 29}, 0, 15},
 	} {

@@ -13,8 +13,8 @@ const (
 	// maxUnseenWindow is how far a window grows fast before the server has shown any running request.
 	// It is a common default for the size of a batch.
 	maxUnseenWindow = 256
-	// seatsMemory is short, because a server has fewer seats while its prompts are long.
-	seatsMemory = 5 * time.Minute
+	// slotsMemory is short, because a server has fewer slots while its prompts are long.
+	slotsMemory = 5 * time.Minute
 )
 
 // Window finds how many requests keep a server full whose capacity shows only in its queue. It aims
@@ -23,17 +23,17 @@ const (
 type Window struct {
 	// Size is 0 while there is no limit. The zero Window has none until the server has been full.
 	Size int
-	// Seats is how many requests the server ran when it was last full. It is 0 if that was not
-	// within seatsMemory, or if the server has run more since.
-	Seats int
+	// Slots is how many requests the server ran when it was last full. It is 0 if that was not
+	// within slotsMemory, or if the server has run more since.
+	Slots int
 	// fullAt is when the server was last full.
 	fullAt time.Time
 	// FirstFullAt is when it was full for the first time, or zero. Until then, Size is a guess.
 	FirstFullAt time.Time
-	// MostSeated is the highest number of running requests that the server has reported. It starts
-	// over seatsMemory after mostSeatedAt.
-	MostSeated   int
-	mostSeatedAt time.Time
+	// PeakRunning is the highest number of running requests that the server has reported. It starts
+	// over slotsMemory after peakRunningAt.
+	PeakRunning   int
+	peakRunningAt time.Time
 
 	// probed is set if the caller calls Probe.
 	probed bool
@@ -107,12 +107,12 @@ func (w *Window) Observe(now time.Time, running, queued, load int) {
 	} else if !w.wasFull() {
 		w.grow(r)
 	}
-	if r.running > w.Seats || now.Sub(w.fullAt) > seatsMemory {
-		w.Seats = 0
+	if r.running > w.Slots || now.Sub(w.fullAt) > slotsMemory {
+		w.Slots = 0
 	}
-	if r.running >= w.MostSeated || now.Sub(w.mostSeatedAt) > seatsMemory {
-		w.MostSeated = r.running
-		w.mostSeatedAt = now
+	if r.running >= w.PeakRunning || now.Sub(w.peakRunningAt) > slotsMemory {
+		w.PeakRunning = r.running
+		w.peakRunningAt = now
 	}
 	elapsed := now.Sub(w.last.at)
 	w.peak = max(w.peak, load)
@@ -129,7 +129,7 @@ func (w *Window) Observe(now time.Time, running, queued, load int) {
 	case r.queued > 0 && hadQueue && r.running > 0 && r.running <= w.last.running:
 		// R may lack requests that have just ended.
 		w.Size = w.last.enough()
-		w.Seats = w.last.running
+		w.Slots = w.last.running
 		w.fullAt = now
 		if !w.wasFull() {
 			w.FirstFullAt = now
@@ -171,15 +171,15 @@ func (r Report) Ceiling() int {
 		return max(window, r.Unlimited) + window
 	}
 	// At a server with gauges, short requests may have filled a window of twice its capacity.
-	if r.Window > 0 && r.MostSeated > 0 {
+	if r.Window > 0 && r.PeakRunning > 0 {
 		return r.Window + max(r.Window, 2*r.Capacity)
 	}
 	return 2 * r.Window
 }
 
 // BelowShare reports whether a gate with own requests at a server has less than its share of bound.
-// A full server takes its request even so, or the gates that fill the server would take each place
-// that they free. clients is the number of the gate's clients that wait for places. If either side
+// A full server takes its request even so, or the gates that fill the server would take each slot
+// that they free. clients is the number of the gate's clients that wait for slots. If either side
 // does not count clients, as in release 0.5.0, all gates have equal shares.
 func (r Report) BelowShare(own, clients, bound int) bool {
 	share := bound / (r.Others + 1)

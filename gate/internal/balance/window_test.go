@@ -122,13 +122,13 @@ func TestWindow_OutputAloneGrowsItFastOnlyTwice(t *testing.T) {
 	}
 }
 
-func TestWindow_RemembersTheMostSeatedForAWhile(t *testing.T) {
-	for later, want := range map[time.Duration]int{time.Minute: 40, 2 * seatsMemory: 1} {
+func TestWindow_RemembersThePeakRunningForAWhile(t *testing.T) {
+	for later, want := range map[time.Duration]int{time.Minute: 40, 2 * slotsMemory: 1} {
 		w, now := SlowStart(), time.Now()
 		w.Observe(now, 40, 0, 40)
 		w.Observe(now.Add(later), 1, 0, 1)
-		if w.MostSeated != want {
-			t.Errorf("after %v: %d, want %d", later, w.MostSeated, want)
+		if w.PeakRunning != want {
+			t.Errorf("after %v: %d, want %d", later, w.PeakRunning, want)
 		}
 	}
 }
@@ -151,22 +151,22 @@ func TestWindow_OneLowReadingDoesNotStarveTheServer(t *testing.T) {
 	}
 }
 
-func TestWindow_KeepsTheSeatsUntilTheServerRunsMore(t *testing.T) {
+func TestWindow_KeepsTheSlotsUntilTheServerRunsMore(t *testing.T) {
 	var w Window
 	now := time.Now()
-	for _, step := range []struct{ running, queued, seats int }{{4, 1, 0}, {4, 1, 4}, {2, 0, 4}, {5, 0, 0}} {
+	for _, step := range []struct{ running, queued, slots int }{{4, 1, 0}, {4, 1, 4}, {2, 0, 4}, {5, 0, 0}} {
 		now = now.Add(windowSample)
 		w.Observe(now, step.running, step.queued, step.running+step.queued)
-		if w.Seats != step.seats {
-			t.Errorf("%d seats after %+v", w.Seats, step)
+		if w.Slots != step.slots {
+			t.Errorf("%d slots after %+v", w.Slots, step)
 		}
 	}
 }
 
-func TestWindow_ForgetsOldSeats(t *testing.T) {
-	w := Window{Seats: 4, fullAt: time.Now()}
-	w.Observe(w.fullAt.Add(seatsMemory+time.Second), 2, 0, 2)
-	if w.Seats != 0 {
-		t.Errorf("%d seats", w.Seats)
+func TestWindow_ForgetsOldSlots(t *testing.T) {
+	w := Window{Slots: 4, fullAt: time.Now()}
+	w.Observe(w.fullAt.Add(slotsMemory+time.Second), 2, 0, 2)
+	if w.Slots != 0 {
+		t.Errorf("%d slots", w.Slots)
 	}
 }

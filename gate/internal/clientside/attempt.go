@@ -307,10 +307,10 @@ func (g *Gate) accept(
 		res.Header.Set(protocol.HeaderFallback, dest.fallback)
 		g.countFallback(call, dest, "served")
 	case dest.balanced:
-		// Forget the search for this place. If the stream moves later, it searches again.
+		// Forget the search for this slot. If the stream moves later, it searches again.
 		call.balancing.full = nil
 		call.balancing.Waited = false
-		call.place.responded = true
+		call.slot.responded = true
 		if call.NeedsSlot() {
 			g.metrics.balanced.Add(1, call.Group, call.Result.Node, call.balancing.choice)
 		}

@@ -152,9 +152,9 @@ func (s *balanceState) limitAt(server balance.Server, all []balance.Server, mode
 		limit = server.Capacity
 	case s.Conversation != "":
 		limit = balance.Limit(all, server)
-	case server.Shared && len(s.full) == 0 && server.Running < balance.Seats(all, server):
-		// Another gate may have taken the last seat since the report.
-		limit = balance.Seats(all, server)
+	case server.Shared && len(s.full) == 0 && server.Running < balance.Slots(all, server):
+		// Another gate may have taken the last slot since the report.
+		limit = balance.Slots(all, server)
 	default:
 		// Any other request needs no limit: it tries the least loaded server first, so the next
 		// one would be no better.

@@ -62,8 +62,8 @@ type call struct {
 	standing standing
 	// failureNoted is set once the history has the failure of the latest attempt.
 	failureNoted bool
-	// place is the attempt's place in its pool.
-	place place
+	// slot is what the attempt occupies in its pool.
+	slot slot
 	// firstAttempt is the memory for the first attempt. It saves an allocation.
 	firstAttempt exchange.Attempt
 	// prefetched is the response that a second attempt has for the current one, or nil.
@@ -180,7 +180,7 @@ func (c *call) commitResponse(stream *resumable) error {
 	return nil
 }
 
-// End ends the current attempt, and returns its place in the pool. It implements exchange.Owner.
+// End ends the current attempt, and returns its slot in the pool. It implements exchange.Owner.
 func (c *call) End() {
 	c.Spans.EndAttempt()
 	c.visit.End()
@@ -192,8 +192,8 @@ func (c *call) End() {
 		c.Config.Attempts.Remove(c.attempt)
 	}
 	c.discardPrefetched()
-	if taken := c.place; taken.pool != nil {
-		c.place = place{}
+	if taken := c.slot; taken.pool != nil {
+		c.slot = slot{}
 		taken.pool.release(taken)
 	}
 }
@@ -237,7 +237,7 @@ func (c *call) Handle(attempt *exchange.Attempt, event exchange.Event) attempts.
 	case !current:
 		// This is a second attempt, which the request can do without.
 		state.Recovery = attempts.Resend
-		state.Spare = true
+		state.Second = true
 		// It leaves a draining server as its stream would.
 		if lockedStream != nil && event.CanContinue != nil && event.CanContinue(c.Exchange, lockedStream.model) {
 			state.Recovery = attempts.Requeue

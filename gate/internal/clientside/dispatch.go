@@ -10,10 +10,10 @@ import (
 	"github.com/hastate/hastate/gate/internal/exchange"
 )
 
-// release frees a request's place at a node. If the server has responded to the request, the next
-// one gets the place at once. Otherwise the server may have refused it as full, so release only
+// release frees a request's slot at a node. If the server has responded to the request, the next
+// one gets the slot at once. Otherwise the server may have refused it as full, so release only
 // polls the server, and the watcher dispatches with the new report.
-func (p *pool) release(taken place) {
+func (p *pool) release(taken slot) {
 	node := taken.node
 	queue := &p.queue
 	queue.mu.Lock()
@@ -33,7 +33,7 @@ func (p *pool) release(taken place) {
 	}
 }
 
-// dispatch gives places to waiting requests, in several rounds.
+// dispatch gives slots to waiting requests, in several rounds.
 func (p *pool) dispatch() {
 	// The local server's plain report does not say how its load is shared between the gates.
 	servers := p.servers()
@@ -44,10 +44,10 @@ func (p *pool) dispatch() {
 	defer p.queue.mu.Unlock()
 	p.adjustReports(servers)
 
-	// First, fill the free places.
+	// First, fill the free slots.
 	anyTicket := func(*ticket) bool { return true }
-	hasFreePlace := func(s balance.Server) bool { return s.Running < s.Window }
-	p.grant(servers, anyTicket, hasFreePlace)
+	hasFreeSlot := func(s balance.Server) bool { return s.Running < s.Window }
+	p.grant(servers, anyTicket, hasFreeSlot)
 
 	// Then use the servers that have no window, and so no limit, and the full ones at which this
 	// gate has less than its share.
@@ -66,24 +66,24 @@ func (p *pool) dispatch() {
 		servers[i].Window = servers[i].Ceiling()
 	}
 	isUrgent := func(t *ticket) bool { return t.hurries && overtakes(t) }
-	// One alone prefers a server that frees seats. Several need the seats of all servers.
-	isOnlyUrgent := func(t *ticket) bool { return isUrgent(t) && !p.queue.hasUrgentPlaces() }
-	freesSeats := p.queue.turnoverTest()
-	p.grant(servers, isOnlyUrgent, func(s balance.Server) bool { return hasFreePlace(s) && freesSeats(s) })
-	p.grant(servers, isUrgent, hasFreePlace)
+	// One alone prefers a server that frees slots. Several need the slots of all servers.
+	isOnlyUrgent := func(t *ticket) bool { return isUrgent(t) && !p.queue.hasUrgentSlots() }
+	freesSlots := p.queue.turnoverTest()
+	p.grant(servers, isOnlyUrgent, func(s balance.Server) bool { return hasFreeSlot(s) && freesSlots(s) })
+	p.grant(servers, isUrgent, hasFreeSlot)
 
-	// Ordinary requests that pass a batch leave the last places to those with a higher priority.
+	// Ordinary requests that pass a batch leave the last slots to those with a higher priority.
 	for i := range servers {
 		servers[i].Window -= servers[i].Window / 8
 	}
-	p.grant(servers, overtakes, hasFreePlace)
+	p.grant(servers, overtakes, hasFreeSlot)
 }
 
-// grant is one round of dispatch. It gives places to the waiting requests for which eligible is
+// grant is one round of dispatch. It gives slots to the waiting requests for which eligible is
 // true, at the servers for which open is true, and adds them to the load in servers. The caller
 // holds queue.mu.
 func (p *pool) grant(servers []balance.Server, eligible func(*ticket) bool, open func(balance.Server) bool) {
-	canBePlaced := func(t *ticket) bool {
+	canGetSlot := func(t *ticket) bool {
 		if !eligible(t) {
 			return false
 		}
@@ -97,8 +97,8 @@ func (p *pool) grant(servers []balance.Server, eligible func(*ticket) bool, open
 
 	clients := max(1, p.queue.waiting.Clients())
 	for slices.ContainsFunc(servers, open) {
-		// Take the next request that can be placed, preferably one whose first choice is open.
-		next, ok := p.queue.waiting.Pop(canBePlaced, homeIsOpen)
+		// Take the next request that can get a slot, preferably one whose first choice is open.
+		next, ok := p.queue.waiting.Pop(canGetSlot, homeIsOpen)
 		if !ok {
 			return
 		}
@@ -106,7 +106,7 @@ func (p *pool) grant(servers []balance.Server, eligible func(*ticket) bool, open
 		candidates := p.candidates(next.call, slices.Clone(servers))
 		choices := only(candidates, open)
 		if len(choices) == 0 {
-			// Its servers have changed since canBePlaced. The zero value makes it choose again.
+			// Its servers have changed since canGetSlot. The zero value makes it choose again.
 			next.granted <- balance.Server{}
 			continue
 		}
@@ -129,7 +129,7 @@ func (p *pool) grant(servers []balance.Server, eligible func(*ticket) bool, open
 	}
 }
 
-// hasRoom reports whether one of the servers has a free place that no request waits for. A server
+// hasRoom reports whether one of the servers has a free slot that no request waits for. A server
 // without a window always has one. It updates the reports in servers.
 func (p *pool) hasRoom(servers []balance.Server) bool {
 	p.queue.mu.Lock()
@@ -197,22 +197,22 @@ func (p *pool) adjustReports(servers []balance.Server) {
 			server.Window = 0
 			continue
 		}
-		server.Window += p.placesInTransit(server, now)
+		server.Window += p.slotsInTransit(server, now)
 	}
 }
 
-// placesInTransit returns how many places to add to a server's window for the network's delay. The
+// slotsInTransit returns how many slots to add to a server's window for the network's delay. The
 // caller holds queue.mu.
-func (p *pool) placesInTransit(server *balance.Server, now time.Time) int {
-	// A place is empty while its response and the next request are in transit.
+func (p *pool) slotsInTransit(server *balance.Server, now time.Time) int {
+	// A slot is empty while its response and the next request are in transit.
 	roundTrip := p.gates.RoundTrip(server.Node, p.group).Seconds()
-	places := p.queue.pace[server.Node].PerSecond(now) * 2 * roundTrip
+	slots := p.queue.pace[server.Node].PerSecond(now) * 2 * roundTrip
 
 	// A learned window without a capacity is still growing, because the server has no queue yet.
 	// Each step of that growth takes round trips, so a distant server gets up to twice the window.
 	if server.Learned && server.Capacity == 0 {
 		delayShare := min(1, roundTrip/reportInterval.Seconds())
-		places = max(places, float64(server.Window)*delayShare)
+		slots = max(slots, float64(server.Window)*delayShare)
 	}
-	return int(places)
+	return int(slots)
 }

@@ -54,7 +54,7 @@
 //     call.lockWithStream.
 //   - call.mu guards what events read of a request.
 //   - history.mu guards a request's failed attempts, to which its second attempt adds too.
-//   - queue.mu guards a pool's waiting requests and places.
+//   - queue.mu guards a pool's waiting requests and slots.
 //   - pool.mu guards only a pool's average load.
 //   - Gate.holdMu makes checking and raising the number of held requests one step.
 //   - prefillProbes.mu guards the cache of probes. It may be taken while resumable.mu is held.

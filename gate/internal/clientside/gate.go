@@ -102,7 +102,7 @@ func (g *Gate) Pool(group string) (_ []balance.Server, balanced bool) {
 	return nil, false
 }
 
-// Queued returns how many requests wait for a place in a group's pool, and whether it has one.
+// Queued returns how many requests wait for a slot in a group's pool, and whether it has one.
 func (g *Gate) Queued(group string) (_ int, balanced bool) {
 	if pool := g.pools[group]; pool != nil {
 		return pool.queue.length(), true

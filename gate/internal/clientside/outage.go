@@ -52,8 +52,8 @@ func (g *Gate) endOutage(ctx context.Context, group string) {
 	g.holdMu.Unlock()
 
 	mayOverflow := func(s balance.Server) bool {
-		sizeIsKnown := s.Window > 0 && (!s.Learned || s.Seats > 0)
-		return !sizeIsKnown && held > s.MostSeated
+		sizeIsKnown := s.Window > 0 && (!s.Learned || s.Slots > 0)
+		return !sizeIsKnown && held > s.PeakRunning
 	}
 	retry.PollFor(ctx, returnSkew, queuedInterval, func() bool {
 		pool.poll(queuedInterval, queuedInterval)

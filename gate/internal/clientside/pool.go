@@ -257,25 +257,25 @@ func (p *pool) mayHaveReturned(node string, epoch uint64) bool {
 // confirmSilence reports whether a node's silence justifies moving its requests to one of others,
 // which must not be empty. The silence may be a fault of this host's link, and then no remote
 // server would do better. So either the local server is among the others, or one of them, the
-// witness, must have answered its polls while the node did not.
+// reference, must have answered its polls while the node did not.
 func (p *pool) confirmSilence(node string, others []balance.Server) bool {
 	// A gate that refuses an old pass has responded. After a reload, its requests keep running.
 	if errors.As(p.gates.PollError(node, p.group), new(upstream.PassError)) {
 		return false
 	}
 
-	// Prefer a witness on another host than the silent node.
-	witness := others[0].Node
+	// Prefer a reference on another host than the silent node.
+	reference := others[0].Node
 	for _, other := range others {
 		if p.host(other.Node) != p.host(node) {
-			witness = other.Node
+			reference = other.Node
 			break
 		}
 	}
-	p.pollMember(witness, queuedInterval, queuedInterval)
+	p.pollMember(reference, queuedInterval, queuedInterval)
 
 	if p.localIndex(others) >= 0 {
 		return true
 	}
-	return p.gates.SilentBeside(node, witness, p.group, cmp.Or(p.cfg.ProbeTimeout, silenceTime))
+	return p.gates.SilentBeside(node, reference, p.group, cmp.Or(p.cfg.ProbeTimeout, silenceTime))
 }

@@ -121,7 +121,7 @@ func TestPool_PollsDoNotGrowAtTheStartOrInAnOutage(t *testing.T) {
 func TestPool_PollsSoonAfterChange(t *testing.T) {
 	t.Parallel()
 	for name, change := range map[string]func(*polledPool){
-		"refusal":     func(p *polledPool) { p.release(place{node: "0"}) },
+		"refusal":     func(p *polledPool) { p.release(slot{node: "0"}) },
 		"request":     func(p *polledPool) { p.lastUsed.Store(time.Now().UnixNano()) },
 		"new version": func(p *polledPool) { p.cfg.Cluster.Live.Model = func(_, _ string) string { return "v2" } },
 		"return":      func(p *polledPool) { delete(p.known, "0") },

@@ -44,7 +44,7 @@ func (p *pool) standingOf(call *call, servers []balance.Server) standing {
 // overtaking returns the test for the waiting requests that may enter a full server, or nil if all
 // requests have the same priority. Such a request is more urgent than another one of this gate, or
 // than one at the servers that yields. Clients choose their own priorities, so that lets none take
-// more than its share of the places. The caller holds mu, also while it uses the test.
+// more than its share of the slots. The caller holds mu, also while it uses the test.
 func (q *queue) overtaking(servers []balance.Server) func(*ticket) bool {
 	competitors := map[any]bool{}
 	ordinary := map[any]bool{} // those with requests of the default priority
@@ -59,8 +59,8 @@ func (q *queue) overtaking(servers []balance.Server) func(*ticket) bool {
 		first = min(first, s.rank)
 		last = max(last, s.rank)
 	}
-	for placed := range q.placed {
-		note(placed)
+	for owner := range q.slots {
+		note(owner)
 	}
 	for waiting := range q.waiting.Ends {
 		note(waiting.standing)
@@ -70,10 +70,10 @@ func (q *queue) overtaking(servers []balance.Server) func(*ticket) bool {
 		return nil
 	}
 
-	places := 0
+	slots := 0
 	otherGates := false
 	for _, server := range servers {
-		places += server.Window
+		slots += server.Window
 		otherGates = otherGates || server.Others > 0
 	}
 	return func(t *ticket) bool {
@@ -83,42 +83,42 @@ func (q *queue) overtaking(servers []balance.Server) func(*ticket) bool {
 		if isOrdinary {
 			clients = len(ordinary)
 		}
-		// Nor does it take another's place if only requests that yield make the pool full.
-		hasOwnPlace := isOrdinary && q.countUnyielding() < places
-		contested := (clients > 1 && !hasOwnPlace) || otherGates
-		share := max(1, places/max(1, clients))
+		// Nor does it take another's slot if only requests that yield make the pool full.
+		hasOwnSlot := isOrdinary && q.countUnyielding() < slots
+		contested := (clients > 1 && !hasOwnSlot) || otherGates
+		share := max(1, slots/max(1, clients))
 		withinShare := !contested || q.countAhead(t.standing) < share
 		moreUrgent := t.rank < last || (someYield && !t.yields)
 		return moreUrgent && withinShare
 	}
 }
 
-// countAhead counts the places that a client has for requests that are at least as urgent as one.
+// countAhead counts the slots that a client has for requests that are at least as urgent as one.
 // The caller holds mu.
 func (q *queue) countAhead(own standing) (count int) {
-	for other, places := range q.placed {
+	for other, slots := range q.slots {
 		if other.client == own.client && other.rank <= own.rank {
-			count += places
+			count += slots
 		}
 	}
 	return count
 }
 
-// countUnyielding counts the places of requests with at least the default priority. The caller holds mu.
+// countUnyielding counts the slots of requests with at least the default priority. The caller holds mu.
 func (q *queue) countUnyielding() (count int) {
-	for other, places := range q.placed {
+	for other, slots := range q.slots {
 		if !other.yields {
-			count += places
+			count += slots
 		}
 	}
 	return count
 }
 
-// hasUrgentPlaces reports whether a request with more than the default priority has a place. The
+// hasUrgentSlots reports whether a request with more than the default priority has a slot. The
 // caller holds mu.
-func (q *queue) hasUrgentPlaces() bool {
-	for placed := range q.placed {
-		if placed.hurries {
+func (q *queue) hasUrgentSlots() bool {
+	for owner := range q.slots {
+		if owner.hurries {
 			return true
 		}
 	}

@@ -25,10 +25,10 @@ type queue struct {
 	// mu guards the fields below.
 	mu      sync.Mutex
 	waiting fairqueue.Queue[*ticket]
-	// sent counts this gate's requests at each node, from the moment that they are given a place.
+	// sent counts this gate's requests at each node, from the moment that they are given a slot.
 	sent map[string]int
-	// placed counts the same requests by their standing.
-	placed map[standing]int
+	// slots counts the same requests by their standing.
+	slots map[standing]int
 	// byClient counts them by their client.
 	byClient map[any]int
 	// pace is the recent rate of this gate's responses from each node.
@@ -41,7 +41,7 @@ func newQueue() queue {
 	byClient := map[any]int{}
 	return queue{
 		sent:     map[string]int{},
-		placed:   map[standing]int{},
+		slots:    map[standing]int{},
 		byClient: byClient,
 		pace:     map[string]balance.Rate{},
 		waiting: fairqueue.Queue[*ticket]{
@@ -53,10 +53,10 @@ func newQueue() queue {
 	}
 }
 
-// count changes the number of places that a client has at a node. The caller holds mu.
+// count changes the number of slots that a client has at a node. The caller holds mu.
 func (q *queue) count(node string, owner standing, change int) {
 	addCount(q.sent, node, change)
-	addCount(q.placed, owner, change)
+	addCount(q.slots, owner, change)
 	addCount(q.byClient, owner.client, change)
 }
 
@@ -84,7 +84,7 @@ func (q *queue) remove(ticket *ticket) bool {
 
 // ticket is a request in the queue.
 type ticket struct {
-	// call changes only under queue.mu while it waits, so the goroutine that grants places may read it.
+	// call changes only under queue.mu while it waits, so the goroutine that grants slots may read it.
 	call *call
 	// home is a conversation's first choice, which may have its prompt cached. It is empty for other
 	// requests, which gain nothing by waiting for a certain server.
@@ -92,13 +92,13 @@ type ticket struct {
 	standing
 	// clients is how many clients were waiting when it was granted.
 	clients int
-	// granted receives the server that has a place for the request, or the zero value if it must
+	// granted receives the server that has a slot for the request, or the zero value if it must
 	// choose again. It is closed if the queue drops the request.
 	granted chan balance.Server
 }
 
-// place is a request's part of queue.sent. The zero value is none.
-type place struct {
+// slot is a request's part of queue.sent. The zero value is none.
+type slot struct {
 	pool     *pool
 	node     string
 	standing standing
@@ -117,15 +117,15 @@ func (g *Gate) nextTarget(call *call, out *http.Request) (target, *protocol.Fail
 	pool := g.pools[call.Group]
 	for {
 		dest, failure := g.choose(call)
-		needsPlace := failure == nil && dest.balanced && call.NeedsSlot()
-		if !needsPlace {
+		needsSlot := failure == nil && dest.balanced && call.NeedsSlot()
+		if !needsSlot {
 			return dest, failure
 		}
-		if pool.takePlaceIfFree(call, dest) {
+		if pool.takeSlotIfFree(call, dest) {
 			return dest, nil
 		}
 
-		server, failure := pool.awaitPlace(call, out)
+		server, failure := pool.awaitSlot(call, out)
 		granted := server.Node != ""
 		switch {
 		case ctx.Err() != nil && !granted:
@@ -143,47 +143,47 @@ func (g *Gate) nextTarget(call *call, out *http.Request) (target, *protocol.Fail
 	}
 }
 
-// takePlaceIfFree takes the place that chooseBalanced has found. It reports false if the request
+// takeSlotIfFree takes the slot that chooseBalanced has found. It reports false if the request
 // must queue instead.
-func (p *pool) takePlaceIfFree(call *call, dest target) bool {
+func (p *pool) takeSlotIfFree(call *call, dest target) bool {
 	p.queue.mu.Lock()
 	defer p.queue.mu.Unlock()
 
 	othersWait := p.queue.waiting.Len() > 0
 	allFull := call.balancing.choice == choiceQueued
-	// A request that has waited is back here only if it got no response at its granted place.
-	lostGrantedPlace := call.balancing.Waited
-	if othersWait || allFull || lostGrantedPlace {
+	// A request that has waited is back here only if it got no response at its granted slot.
+	lostGrantedSlot := call.balancing.Waited
+	if othersWait || allFull || lostGrantedSlot {
 		return false
 	}
 	node := dest.name(p.cfg.Node)
-	call.place = place{pool: p, node: node, standing: call.standing}
+	call.slot = slot{pool: p, node: node, standing: call.standing}
 	p.queue.count(node, call.standing, 1)
 	return true
 }
 
-// occupy takes the place that awaitPlace has returned, and returns its target.
+// occupy takes the slot that awaitSlot has returned, and returns its target.
 func (g *Gate) occupy(call *call, pool *pool, server balance.Server) target {
-	call.place = place{pool: pool, node: server.Node, standing: call.standing}
+	call.slot = slot{pool: pool, node: server.Node, standing: call.standing}
 	call.balancing.Limit = server.Window
 	call.balancing.choice = choiceQueued
 	call.balancing.Waited = true
 	return g.assign(call, server.Node, pool.candidates(call, pool.servers()))
 }
 
-// awaitPlace queues a request, and returns the server that has a place for it. It returns neither a
+// awaitSlot queues a request, and returns the server that has a slot for it. It returns neither a
 // server nor a failure if the client has left, or if no server of the pool can take the request
 // anymore.
-func (p *pool) awaitPlace(call *call, out *http.Request) (balance.Server, *protocol.Failure) {
+func (p *pool) awaitSlot(call *call, out *http.Request) (balance.Server, *protocol.Failure) {
 	began := time.Now()
 	ticket := p.newTicket(call)
 
-	// A request that has had its turn before goes ahead of the new ones. If its granted place has
+	// A request that has had its turn before goes ahead of the new ones. If its granted slot has
 	// just proved unusable, the reports are outdated, so leave the dispatch to the watcher.
-	lostGrantedPlace := call.balancing.Waited
-	urgent := lostGrantedPlace || call.Result.Retries > 0 || call.resuming() || call.isSecondAttempt()
+	lostGrantedSlot := call.balancing.Waited
+	urgent := lostGrantedSlot || call.Result.Retries > 0 || call.resuming() || call.isSecondAttempt()
 	p.enqueue(ticket, urgent)
-	if !lostGrantedPlace {
+	if !lostGrantedSlot {
 		p.dispatch()
 	}
 	defer func() {

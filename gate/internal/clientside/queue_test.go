@@ -19,7 +19,7 @@ import (
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
-// fullPool is a pool of six places whose requests run until the test ends them.
+// fullPool is a pool of six slots whose requests run until the test ends them.
 type fullPool struct {
 	t     *testing.T
 	nodes []*gatetest.Node
@@ -72,7 +72,7 @@ func (p *fullPool) enqueue(count int, key, body string) {
 	}
 }
 
-func TestQueue_TheKeyWithFewerPlacesGoesFirst(t *testing.T) {
+func TestQueue_TheKeyWithFewerSlotsGoesFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newFullPool(t, gatetest.ShortHold)
 		p.enqueue(4, "k1", "batch")
@@ -119,7 +119,7 @@ func TestQueue_UrgentRequestsPassAnotherKeysBatchUpToTheirShare(t *testing.T) {
 		}
 		wait.Elapse(time.Second)
 		if got := len(p.arrived); got != 3 {
-			t.Errorf("%d reached the servers, want half of the six places", got)
+			t.Errorf("%d reached the servers, want half of the six slots", got)
 		}
 	})
 }

@@ -171,7 +171,7 @@ func (g *Gate) newSecondAttempt(first *exchange.Attempt, now time.Time, cause er
 // body, and has its own copy of what an attempt changes. self is this node. The caller holds the
 // locks of lockWithStream.
 func (c *call) fork(self string) *call {
-	// The second attempt makes its own search for a place.
+	// The second attempt makes its own search for a slot.
 	balancing := *c.balancing
 	balancing.full = nil
 	balancing.Waited = false
@@ -254,7 +254,7 @@ func (s *secondAttempt) run(gate *Gate) {
 }
 
 // send returns nil when the second attempt has a response, which is then in call.prefetched. It
-// needs a place like any request, so that an overloaded pool gets no extra load.
+// needs a slot like any request, so that an overloaded pool gets no extra load.
 func (s *secondAttempt) send(gate *Gate) (failure *protocol.Failure) {
 	call := s.call
 	// A panic ends only this attempt, as net/http does for a handler.
@@ -267,7 +267,7 @@ func (s *secondAttempt) send(gate *Gate) (failure *protocol.Failure) {
 
 	out := call.out.WithContext(s.ctx)
 	for {
-		dest, ok := s.takePlace(gate, out)
+		dest, ok := s.takeSlot(gate, out)
 		if !ok {
 			// The failure is neither started nor final, so the watcher may try again later.
 			return &protocol.Failure{}
@@ -280,21 +280,21 @@ func (s *secondAttempt) send(gate *Gate) (failure *protocol.Failure) {
 	}
 }
 
-// takePlace returns the target at which the second attempt has a place, or false if it gets none.
-func (s *secondAttempt) takePlace(gate *Gate, out *http.Request) (target, bool) {
+// takeSlot returns the target at which the second attempt has a slot, or false if it gets none.
+func (s *secondAttempt) takeSlot(gate *Gate, out *http.Request) (target, bool) {
 	pool := gate.pools[s.call.Group]
 	dest, ok := gate.chooseBalanced(s.call)
 	if !ok {
 		return target{}, false
 	}
-	if pool.takePlaceIfFree(s.call, dest) {
+	if pool.takeSlotIfFree(s.call, dest) {
 		return dest, true
 	}
 	if !s.mayWait {
 		return target{}, false
 	}
-	server, _ := pool.awaitPlace(s.call, out)
-	if server.Node == "" { // it has left the queue without a place
+	server, _ := pool.awaitSlot(s.call, out)
+	if server.Node == "" { // it has left the queue without a slot
 		return target{}, false
 	}
 	return gate.occupy(s.call, pool, server), true
@@ -358,10 +358,10 @@ func (c *call) adoptSecond() (_ target, _ *protocol.Failure, decided bool) {
 
 	select {
 	case <-second.won:
-		// Take over its place and its response. The next attempt finds that in c.prefetched.
+		// Take over its slot and its response. The next attempt finds that in c.prefetched.
 		winner := second.call
 		*c.balancing = *winner.balancing
-		c.place = winner.place
+		c.slot = winner.slot
 		c.visit = winner.visit
 		c.prefetched = winner.prefetched
 		if second.stream != nil {

@@ -212,7 +212,7 @@ func TestRace_AFinishedStreamDoesNotWaitForASilentHost(t *testing.T) {
 	})
 }
 
-func TestRace_NeedsASilentHostAndAFreePlace(t *testing.T) {
+func TestRace_NeedsASilentHostAndAFreeSlot(t *testing.T) {
 	for name, full := range map[string]bool{"a slow response": false, "a full pool": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

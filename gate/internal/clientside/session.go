@@ -12,7 +12,7 @@ import (
 // reports false if the request goes to the primary: it is no such session, it has been refused
 // once, or it is the primary's turn.
 //
-// A session takes no place in the pool, because it may be idle for hours.
+// A session takes no slot in the pool, because it may be idle for hours.
 func (g *Gate) chooseForSession(call *call) (target, bool) {
 	if !call.Info.Session || call.Balance != exchange.BalanceSpread || call.Result.Retries > 0 {
 		return target{}, false

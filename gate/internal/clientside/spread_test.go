@@ -17,7 +17,7 @@ import (
 
 const urgentChat = `{"priority":-1}`
 
-// countingServer is a vLLM with four seats, whose chats run until finish receives a value.
+// countingServer is a vLLM with four slots, whose chats run until finish receives a value.
 type countingServer struct {
 	down          atomic.Bool
 	chats, urgent atomic.Int64

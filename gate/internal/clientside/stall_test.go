@@ -191,8 +191,8 @@ func TestPool_AQueueBesideAnIdleEngine(t *testing.T) {
 				s := newSpilling(t, newManual("n1"), newManual("n2"))
 				suspicion := evidence.Suspicion{PartlyIdle: c.partlyIdle}
 				s.status.Store(&gate.InstanceStatus{Steps: 7, Running: 8, Queued: c.queued, Suspicion: suspicion})
-				if got := s.first.Pool()[0]; got.Capacity != c.capacity || got.MostSeated != 8 {
-					t.Errorf("the report is %+v, want a capacity of %d and 8 seated", got, c.capacity)
+				if got := s.first.Pool()[0]; got.Capacity != c.capacity || got.PeakRunning != 8 {
+					t.Errorf("the report is %+v, want a capacity of %d and a peak of 8", got, c.capacity)
 				}
 			})
 		})

@@ -225,7 +225,7 @@ func (g *Gate) checkMember(pool *pool, server attempts.Server, running []*exchan
 
 	switch {
 	case silent:
-		// While the gate is only late, second attempts take only free places. Once it is lost, they
+		// While the gate is only late, second attempts take only free slots. Once it is lost, they
 		// may queue.
 		if pool.confirmSilence(server.Node, others) {
 			g.race(running, now, attempts.Silent, raceTerms{
@@ -250,15 +250,15 @@ func (p *pool) leaveDraining(running []*exchange.Attempt, report balance.Report,
 	}
 }
 
-// raceTerms says which requests get second attempts, and how those can get a place in the pool.
+// raceTerms says which requests get second attempts, and how those can get a slot in the pool.
 type raceTerms struct {
 	// minWait is how long the first attempt must have waited.
 	minWait time.Duration
 	// stays reports whether an attempt gets none. It may be nil.
 	stays func(*exchange.Attempt) bool
-	// mayWait is set if they may queue for a place.
+	// mayWait is set if they may queue for a slot.
 	mayWait bool
-	// hasRoom is set if a place is free now.
+	// hasRoom is set if a slot is free now.
 	hasRoom bool
 	// canContinue is the result of pool.canContinue. It is needed only with mayWait.
 	canContinue func(request *exchange.Exchange, version string) bool
@@ -267,7 +267,7 @@ type raceTerms struct {
 // race starts second attempts for those requests of this gate's clients that wait for a server. why
 // is attempts.Silent or attempts.Stalled.
 func (g *Gate) race(running []*exchange.Attempt, now time.Time, why attempts.Event, terms raceTerms) {
-	canGetPlace := terms.mayWait || terms.hasRoom
+	canGetSlot := terms.mayWait || terms.hasRoom
 
 	// Handle only decides that an attempt should be raced. The race starts here.
 	for _, attempt := range running {
@@ -275,7 +275,7 @@ func (g *Gate) race(running []*exchange.Attempt, now time.Time, why attempts.Eve
 			continue
 		}
 		call := callOf(attempt.Request) // it is nil if the request is another gate's
-		mayRace := call != nil && canGetPlace && (terms.stays == nil || !terms.stays(attempt))
+		mayRace := call != nil && canGetSlot && (terms.stays == nil || !terms.stays(attempt))
 		if mayRace && why == attempts.Stalled && call.isRacedBy(attempt) {
 			call.escape(attempt, exchange.ErrStalled, terms) // it must not stall one server after another
 			continue

@@ -131,7 +131,7 @@ type Result struct {
 	Retries      int
 	// Held is how long the request has waited for a primary.
 	Held time.Duration
-	// Queued is how long the request has waited for a place in a full pool.
+	// Queued is how long the request has waited for a slot in a full pool.
 	Queued time.Duration
 	// Fault is what the latest server said if it ended the stream itself, or nil.
 	Fault *splice.FaultError

@@ -127,7 +127,7 @@ func (q *Queue[T]) Pop(usable, preferred func(T) bool) (item T, ok bool) {
 }
 
 // nextTurn returns the position in turns of the client to serve, or -1 if none has a usable item.
-// By turns alone, a client with long requests would come to hold nearly all places.
+// By turns alone, a client with long requests would come to hold nearly all slots.
 func (q *Queue[T]) nextTurn(usable func(T) bool) int {
 	next := -1
 	least := math.MaxInt

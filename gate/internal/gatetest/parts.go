@@ -32,7 +32,7 @@ func (p *Parts) Held() int64 {
 	return p.ClientSide.Held()
 }
 
-// Queued is how many requests wait for a place in the default group's pool.
+// Queued is how many requests wait for a slot in the default group's pool.
 func (p *Parts) Queued() int {
 	length, _ := p.ClientSide.Queued("default")
 	return length

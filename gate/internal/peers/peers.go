@@ -320,7 +320,9 @@ func (s *Set) RoundTrip(node, group string) time.Duration {
 // that. The fault is then not this host's link.
 func (s *Set) SilentBeside(node, other, group string, timeout time.Duration) bool {
 	r := s.lastReport(node, group)
-	witness := s.lastReport(other, group)
-	between := func(t time.Time) bool { return t.After(witness.troubled) && witness.answered.After(t.Add(lateTime)) }
+	reference := s.lastReport(other, group)
+	between := func(t time.Time) bool {
+		return t.After(reference.troubled) && reference.answered.After(t.Add(lateTime))
+	}
 	return r.err != nil && between(r.missed) || r.pending(r.patience(timeout)) && between(r.began)
 }

@@ -187,7 +187,7 @@ type Placement struct {
 	WantsLoad bool
 	// Yields is set if the request has less than the default priority. Release 0.5.0 does not send it.
 	Yields bool
-	// Clients is how many clients were waiting at the sender when the request got its place. Release
+	// Clients is how many clients were waiting at the sender when the request got its slot. Release
 	// 0.5.0 does not send it.
 	Clients int
 }
@@ -195,7 +195,7 @@ type Placement struct {
 // Encode returns the value of HeaderBalance. gate is the sender's node.
 func (p Placement) Encode(gate string) string {
 	query := url.Values{"limit": {strconv.Itoa(p.Limit)}, "model": {p.Model}, "second": {p.Second}, "gate": {gate}}
-	if p.Waited { // it takes any free place, so the server must not turn its conversation away
+	if p.Waited { // it takes any free slot, so the server must not turn its conversation away
 		query.Set("waited", "1")
 	} else {
 		query.Set("conversation", p.Conversation)

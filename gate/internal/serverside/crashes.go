@@ -25,7 +25,7 @@ const (
 	crashGrace = 2 * time.Second
 	// streamTurn is how long a suspect's stream must flow to end its turn.
 	streamTurn = 500 * time.Millisecond
-	// silentTurn is how long the turn of a suspect lasts that is not streamed, once it has a seat.
+	// silentTurn is how long the turn of a suspect lasts that is not streamed, once it has a slot.
 	silentTurn = 2 * time.Second
 	// maxTurn is how long a turn lasts if nothing shows that the suspect has started.
 	maxTurn = time.Minute
@@ -45,8 +45,8 @@ type crashes struct {
 	graceUntil time.Time
 	// inTurn is the suspect that has started last, until it has ended its turn. It may be nil.
 	inTurn *Visit
-	// seatedAt is the earliest time at which that one can have left the server's queue.
-	seatedAt time.Time
+	// startedAt is the earliest time at which that one can have left the server's queue.
+	startedAt time.Time
 	// showsQueue is set if the server reports its queue.
 	showsQueue bool
 	// waiting counts the suspects that wait for their turn.
@@ -99,7 +99,7 @@ func (c *crashes) noteQueue(status InstanceStatus) {
 	now := time.Now()
 	c.showsQueue = status.Steps > 0 && !status.Coarse
 	if status.Queued > 0 && c.whoseTurn(now) != nil {
-		c.seatedAt = now
+		c.startedAt = now
 	}
 	c.full = c.full || (status.Queued > 0 && c.waiting > 0)
 }
@@ -110,7 +110,7 @@ func (c *crashes) whoseTurn(now time.Time) *Visit {
 	if c.inTurn != nil && !c.inTurn.request.Info.Streams && c.showsQueue {
 		length = silentTurn
 	}
-	if now.Sub(c.seatedAt) >= length {
+	if now.Sub(c.startedAt) >= length {
 		c.inTurn = nil
 	}
 	return c.inTurn
@@ -133,7 +133,7 @@ func (v *Visit) tryStart() bool {
 	switch {
 	case v.isSuspect() && state.whoseTurn(now) == nil:
 		state.inTurn = v
-		state.seatedAt = now
+		state.startedAt = now
 	case v.isSuspect(), state.full:
 		return false
 	}

@@ -51,7 +51,7 @@ func (s *Server) Report() balance.Report {
 	defer s.slots.mu.Unlock()
 	report.Pace = s.slots.meter.Pace(now)
 	report.Window = s.declaredCapacity()
-	report.MostSeated = max(s.slots.window.MostSeated, status.Running)
+	report.PeakRunning = max(s.slots.window.PeakRunning, status.Running)
 	report.Shared = s.slots.senders.Besides(exchange.LocalGate, now)
 	knowsPriorities := servers.Of(s.Kind).Priority.Header != ""
 	report.Yields = knowsPriorities && s.slots.yields && report.Running > 0
@@ -99,7 +99,7 @@ func (s *Server) adjustWindow(report *balance.Report, now time.Time) {
 		report.OtherAdapters = s.slots.otherAdapters
 	case !fixed && learnedIsTighter:
 		report.Window = learned
-		report.Seats = s.slots.window.Seats
+		report.Slots = s.slots.window.Slots
 		report.Learned = true
 	}
 

@@ -135,7 +135,7 @@ func (s *Server) hasRoom(gate string, placement *protocol.Placement, running int
 		return s.slots.overflow.Admit(placement.Conversation, running, placement.Limit)
 	}
 
-	// A request that has waited in its gate's queue takes any free place. It also enters a full
+	// A request that has waited in its gate's queue takes any free slot. It also enters a full
 	// server if its gate has less than its share of that.
 	if placement.Limit == 0 || running < placement.Limit {
 		return true
@@ -166,7 +166,7 @@ func (s *Server) LimitApp(request *exchange.Exchange, hasAdapters func() bool) *
 
 	switch {
 	case placement == nil:
-		// This is a side request, such as a probe, for a request that has a place already. It gets
+		// This is a side request, such as a probe, for a request that has a slot already. It gets
 		// a placement without a limit.
 		placement = new(protocol.Placement)
 		if s != nil {

@@ -123,7 +123,7 @@ func (c Channel) Health(ctx context.Context) int {
 	case result := <-shared:
 		status, _ := result.Val.(int)
 		return status
-	case <-ctx.Done(): // a request whose client has left must not keep its place
+	case <-ctx.Done(): // a request whose client has left must not keep its slot
 		return http.StatusGatewayTimeout
 	}
 }

@@ -15,7 +15,7 @@ import (
 )
 
 // MinDeadVoterTimeout is the lowest Config.DeadVoterTimeout. A reboot must not cost a voter its
-// seat.
+// vote.
 const MinDeadVoterTimeout = time.Minute
 
 // A replacement is a node that became a voter while another voter was down. Its member record names

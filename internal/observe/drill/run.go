@@ -108,14 +108,14 @@ func (s *Server) takeOver(ctx context.Context, p *plan) (err error) {
 	drain := time.Duration(g.GetPolicy().GetDrainMs()) * time.Millisecond
 	ctx, cancel := context.WithTimeout(ctx, phaseTimeout+drain+lease)
 	defer cancel()
-	var witnesses []string // an isolated node learns of the new primary only from them
+	var observers []string // an isolated node learns of the new primary only from them
 	switch d.GetFault() {
 	case pb.DrillFault_DRILL_FAULT_KILL_SERVER:
 		err = s.Restarters[d.GetGroup()].KillAndRestart(ctx, "killed by a drill")
 	case pb.DrillFault_DRILL_FAULT_ISOLATE_NODE:
 		heal := s.Isolation.begin(max(isolationLimit, isolationLeases*lease))
 		defer heal()
-		witnesses = p.standbys
+		observers = p.standbys
 	default:
 		_, err = s.Switchover(ctx, &pb.SwitchoverRequest{Group: d.GetGroup()})
 	}
@@ -138,7 +138,7 @@ func (s *Server) takeOver(ctx context.Context, p *plan) (err error) {
 		return g.GetEpoch() > d.GetEpoch() && g.GetPhase() == pb.GroupPhase_GROUP_PHASE_SERVING
 	}
 	return poll(ctx, takeoverPoll, func() error {
-		for _, node := range witnesses {
+		for _, node := range observers {
 			if serves(s.groupAt(ctx, node, d.GetGroup())) {
 				return nil
 			}

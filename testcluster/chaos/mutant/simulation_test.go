@@ -134,7 +134,7 @@ var simulationMutants = []Mutant{
 		Faults: withFaults,
 		Check:  "longest pause, p99",
 		Changes: replace(clientSide+"watch.go",
-			"canGetPlace := terms.mayWait || terms.hasRoom", "canGetPlace := why != attempts.Stalled"),
+			"canGetSlot := terms.mayWait || terms.hasRoom", "canGetSlot := why != attempts.Stalled"),
 	},
 	{
 		Name:   "never-restarts-a-hung-server",

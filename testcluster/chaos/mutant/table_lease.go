@@ -250,15 +250,15 @@ var holderMutants = []Mutant{
 		Changes: []Change{
 			{
 				File: "instance/grpc_watch.go",
-				Old: `	if g.witnessed {
+				Old: `	if g.sawEnd {
 		return event{kind: gone,`,
-				New: `	if g.witnessed || !g.witnessed {
+				New: `	if g.sawEnd || !g.sawEnd {
 		return event{kind: gone,`,
 			},
 			{
 				File: "instance/grpc.go",
-				Old:  `	if !witnessed {`,
-				New:  `	if !witnessed && witnessed {`,
+				Old:  `	if !sawEnd {`,
+				New:  `	if !sawEnd && sawEnd {`,
 			},
 		},
 		Guarantee: "G1",
