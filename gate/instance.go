@@ -46,6 +46,9 @@ type Instance struct {
 	// Version returns NAME:VERSION of its model, for the header X-HA-Model-Version. It must not block.
 	// It may be nil, or return "".
 	Version func() string
+	// LoadedModels returns the names of the models in its memory. It must not block. It is nil unless
+	// the server swaps its models as requests name them.
+	LoadedModels func() []string
 	// SurvivesDemotion is set if a demotion leaves its running requests alone.
 	SurvivesDemotion bool
 	// Lease returns the epoch under which it may get new requests now, or false.
@@ -90,6 +93,7 @@ func internalInstances(instances []Instance) []serverside.Instance {
 			Capacity:         instance.Capacity,
 			Weight:           instance.Weight,
 			Version:          instance.Version,
+			LoadedModels:     instance.LoadedModels,
 			Lease:            instance.Lease,
 			Holds:            instance.Holds,
 			AwaitLease:       instance.AwaitLease,

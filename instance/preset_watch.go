@@ -173,6 +173,11 @@ func differs(a, b Status) bool {
 		!slices.EqualFunc(a.Models, b.Models, func(x, y *pb.ModelRef) bool { return proto.Equal(x, y) })
 }
 
+// swapper is a preset.Server that swaps its models, so that none of them is its Status.Model.
+type swapper interface {
+	InMemory() []*pb.ModelRef
+}
+
 // status is what to report.
 func (w *watching) status() Status {
 	v := w.tracker.Decision()
@@ -200,6 +205,9 @@ func (w *watching) status() Status {
 	}
 	if len(st.Models) > 0 {
 		st.Model = st.Models[0]
+	}
+	if server, ok := w.server.(swapper); ok && v.State == pb.InstanceState_INSTANCE_STATE_READY {
+		st.Models = modelsOf(server.InMemory())
 	}
 	return w.explainSleep(w.guard.mark(st))
 }

@@ -120,6 +120,7 @@ func (n *Node) openGate() error {
 			Weight:           in.Weight,
 			Status:           func() gate.InstanceStatus { return n.instanceStatus(in.Group) },
 			Version:          func() string { return n.modelVersion(in) },
+			LoadedModels:     n.loadedModels(in),
 			SurvivesDemotion: survivesDemotion(in),
 			RewriteHost:      servers.Of(in.Attach.Kind).LocalHostOnly,
 			// The holder is there before anything is served.

@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate/internal/health/usable"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	"github.com/hastate/hastate/internal/primary/holder"
+	"github.com/hastate/hastate/internal/servers"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
@@ -77,6 +78,19 @@ func (n *Node) instanceStatus(group string) gate.InstanceStatus {
 		Model: modelID(s.Model), Running: int(s.InFlight), Queued: int(s.Queued), Isolated: n.drills.isolation.Active(),
 		Steps: s.Steps, Coarse: s.Coarse, Suspicion: s.Suspicion,
 		Failed: s.State == pb.InstanceState_INSTANCE_STATE_DOWN || s.State == pb.InstanceState_INSTANCE_STATE_FAILED,
+	}
+}
+
+// loadedModels returns gate.Instance.LoadedModels.
+func (n *Node) loadedModels(in InstanceConfig) func() []string {
+	if !servers.Of(in.Attach.Kind).Swaps(in.Attach.Model) {
+		return nil
+	}
+	return func() (names []string) {
+		for _, model := range n.holders[in.Group].Status().Status.Models {
+			names = append(names, model.GetName()+":"+model.GetVersion())
+		}
+		return names
 	}
 }
 

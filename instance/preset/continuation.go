@@ -31,7 +31,7 @@ func continuation(ctx context.Context, kind string, s Server, look Look) []Findi
 
 // CheckResume has a ready server render sample conversations, to find out which chat responses it
 // can continue. model selects among Ollama's loaded models, and may be nil. The result has no group
-// or node, and is nil for a server without a chat API.
+// or node, and is nil for a server that has no chat API or swaps its models.
 func CheckResume(ctx context.Context, kind string, cfg Config, model *pb.ModelRef) (*pb.ResumeSupport, error) {
 	s, err := Open(kind, cfg)
 	if err != nil {
@@ -58,6 +58,9 @@ func checkResume(ctx context.Context, kind string, s Server, look Look) (*pb.Res
 	h, ok := s.(httpServer)
 	if !ok || !servers.Of(kind).OpenAI {
 		return nil, nil
+	}
+	if _, swaps := s.(*swappingOllama); swaps {
+		return nil, nil // each of its models has its own template, and a probe would load the model
 	}
 	c := h.httpClient()
 	fields := map[string]any{"add_generation_prompt": false, "continue_final_message": true}

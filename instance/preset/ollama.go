@@ -87,7 +87,12 @@ var _ = register(&Preset{
 	},
 	open: func(cfg Config) (Server, error) {
 		c, err := newClient(cfg)
-		return &ollama{lacks: "Ollama", client: c, patience: loadPatience}, err
+		server := &ollama{lacks: "Ollama", client: c, patience: loadPatience}
+		if err == nil && servers.Of("ollama").Swaps(cfg.Model) {
+			server.cfg.Model = ""
+			return &swappingOllama{ollama: server}, nil
+		}
+		return server, err
 	},
 })
 
@@ -208,11 +213,15 @@ func (s *ollama) Look(ctx context.Context) Look {
 	}
 	pulled := s.recentlyStored(ctx)
 	if pulled != nil && len(pulled) == 0 {
-		target, _ := parseURL(s.cfg.Target) // newClient has checked it
-		return l.noting("the server has no models yet: run 'OLLAMA_HOST=" + target.Host + " ollama pull " +
-			s.cfg.Model + "' on its host")
+		return l.noting(s.pullAdvice(s.cfg.Model))
 	}
 	return l.noting(wrongModel(s.model(), pulled, func(m stored) string { return m.Name }))
+}
+
+// pullAdvice says how to give an empty server a model.
+func (s *ollama) pullAdvice(model string) string {
+	target, _ := parseURL(s.cfg.Target) // newClient has checked it
+	return "the server has no models yet: run 'OLLAMA_HOST=" + target.Host + " ollama pull " + model + "' on its host"
 }
 
 // state is how the server stands with some models in memory, out of those that it lists.
@@ -317,6 +326,11 @@ func (s *ollama) Canary(ctx context.Context) error {
 		return fmt.Errorf("%w: Ollama has no model in memory: load one, or name one with --instance-model",
 			hastate.ErrPrecondition)
 	}
+	return s.askForToken(ctx, name, m)
+}
+
+// askForToken has a model generate one token. m is that model in memory, or zero.
+func (s *ollama) askForToken(ctx context.Context, name string, m loaded) error {
 	return s.generate(ctx, map[string]any{
 		"model": name, "prompt": "a", "raw": true, "stream": false,
 		"options": s.asRequested(ctx, m).options(map[string]any{"num_predict": 1, "temperature": 0}),

@@ -154,7 +154,8 @@ type Config struct {
 	// Target is its base URL, such as http://127.0.0.1:8000, or host:port for presets that speak
 	// gRPC or nothing.
 	Target string
-	// Model that canaries ask for; empty: the first that the server shows.
+	// Model that canaries ask for; empty: the first that the server shows. For Ollama, "*" means that
+	// it swaps its models as requests name them.
 	Model string
 	// Metrics is the URL of the counters if they are not where the preset says.
 	Metrics string

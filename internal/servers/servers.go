@@ -272,6 +272,10 @@ func Of(name string) Kind {
 	return Kind{Name: name, Generic: true}
 }
 
+// Swaps reports whether a server of this kind, with this configured model, keeps no model in memory,
+// but loads and unloads its models as requests name them.
+func (k Kind) Swaps(model string) bool { return k.LoadsAnyModel && model == "*" }
+
 // InferenceNames returns the sorted names of the kinds that are not generic.
 func InferenceNames() []string {
 	var names []string

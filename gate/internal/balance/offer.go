@@ -3,8 +3,10 @@
 package balance
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -21,6 +23,10 @@ type Offer struct {
 	Models string `json:"models,omitempty"`
 	// Context is its largest context length, in tokens.
 	Context int `json:"context,omitempty"`
+	// Swaps is set if it loads and unloads its models as requests name them. Loaded then has those in
+	// its memory, each followed by a newline. Release 0.6.0 sends neither field.
+	Swaps  bool   `json:"swaps,omitempty"`
+	Loaded string `json:"loaded,omitempty"`
 }
 
 // plainName removes Ollama's default tag, which is optional.
@@ -55,6 +61,32 @@ func (o Offer) ListsSeveral() bool { return strings.Contains(o.Models, "\n") }
 
 // Lacks reports whether the server lists its models, and this one is not among them.
 func (o Offer) Lacks(model string) bool { return o.Models != "" && !o.Lists(model) }
+
+// SetLoaded records that the server swaps its models, and has these in memory.
+func (o *Offer) SetLoaded(models []string) {
+	var lines strings.Builder
+	for _, model := range slices.Sorted(slices.Values(models)) {
+		lines.WriteString(plainName(model) + "\n")
+	}
+	o.Swaps = true
+	o.Loaded = lines.String()
+}
+
+// HasLoaded reports whether a server that swaps its models has this one in memory.
+func (o Offer) HasLoaded(model string) bool {
+	return strings.Contains("\n"+o.Loaded, "\n"+plainName(model)+"\n")
+}
+
+// OrderForSwap sorts servers of which one has to load a model: first by how few models they hold, and
+// then by how few requests they run. Ties are random. With a fixed order, two models could displace each
+// other at one server forever, while the other holds an unused one.
+func OrderForSwap(servers []Server) {
+	rand.Shuffle(len(servers), func(i, j int) { servers[i], servers[j] = servers[j], servers[i] })
+	slices.SortStableFunc(servers, func(a, b Server) int {
+		return cmp.Or(strings.Count(a.Loaded, "\n")-strings.Count(b.Loaded, "\n"), a.Running-b.Running)
+	})
+	Spill(servers)
+}
 
 // Differences describes the requests that at most half of the servers can serve.
 func Differences(servers []Server) (lines []string) {

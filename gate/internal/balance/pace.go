@@ -138,6 +138,9 @@ func MarkDegraded(servers []Server) {
 // farSlowerBy returns how many times slower a server is than its peers, or 0 if it is not far
 // slower. It goes by the most exact measure that they share.
 func farSlowerBy(servers []Server, s Server) float64 {
+	if s.Swaps {
+		return 0 // its peers may be running smaller models
+	}
 	threshold := float64(slowEvents)
 	factor := slowdown(servers, s, minEvent, func(p Pace) time.Duration { return p.Event })
 	if factor == 0 {

@@ -13,14 +13,17 @@ import (
 // candidates returns the servers that may get a request, the best first. It may modify the slice.
 func (p *pool) candidates(call *call, servers []balance.Server) []balance.Server {
 	servers = p.usable(call, servers)
-	if call.Balance == exchange.BalanceSpread && call.NeedsSlot() {
+	switch {
+	case swapModels(servers) && !servers[0].HasLoaded(call.Info.ModelName):
+		balance.OrderForSwap(servers)
+	case call.Balance == exchange.BalanceSpread && call.NeedsSlot():
 		// Order them by the request's key. Without a cached prompt to return to, the load matters
 		// more, and that order only breaks ties.
 		balance.Spread(servers, call.balancing.key)
 		if call.balancing.Conversation == "" {
 			balance.Even(servers)
 		}
-	} else {
+	default:
 		// Keep the priority order, with the degraded servers last.
 		balance.Spill(servers)
 	}
@@ -92,8 +95,16 @@ func (p *pool) fitting(call *call, servers []balance.Server) []balance.Server {
 			return p.host(s.Node) != p.host(call.rivalNode)
 		})
 	}
+
+	// A load takes time, and may displace another model.
+	if swapModels(servers) {
+		servers = p.prefer(call, servers, func(s balance.Server) bool { return s.HasLoaded(model) })
+	}
 	return p.fitRollout(call, servers)
 }
+
+// swapModels reports whether there is a choice among servers that swap their models.
+func swapModels(servers []balance.Server) bool { return len(servers) > 1 && servers[0].Swaps }
 
 // fitRollout narrows the servers so that a conversation changes its model version only once during
 // a rollout.

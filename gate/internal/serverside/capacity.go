@@ -75,6 +75,7 @@ func (s *Server) watchCapacity(ctx context.Context) {
 		nextPoll      time.Time
 		storeKnown    bool
 		capacityFinal bool
+		requested     requestedModels
 	)
 	for pause := time.Duration(0); retry.Sleep(ctx, pause) == nil; pause = readinessInterval {
 		// A server that is not ready may come back with other settings.
@@ -84,6 +85,9 @@ func (s *Server) watchCapacity(ctx context.Context) {
 			capacityFinal = false
 			s.storesNothing.Store(false)
 			continue
+		}
+		if s.LoadedModels != nil {
+			s.updateLoaded(&requested)
 		}
 		if time.Now().Before(nextPoll) {
 			continue
@@ -131,6 +135,9 @@ func (s *Server) detectOffer(ctx context.Context, channel upstream.Channel) {
 	status, body, err := channel.Do(ctx, upstream.DialTimeout, http.MethodGet, "/v1/models", nil)
 	if err == nil && status == http.StatusOK {
 		offer := balance.ReadOffer(body)
+		if old := s.offer.Load(); old != nil {
+			offer.Swaps, offer.Loaded = old.Swaps, old.Loaded
+		}
 		s.offer.Store(&offer)
 
 		baseModels := readBaseModels(body)

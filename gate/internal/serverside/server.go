@@ -36,6 +36,7 @@ type Instance struct {
 	Weight           float64
 	Status           func() InstanceStatus
 	Version          func() string
+	LoadedModels     func() []string
 	Lease            func() (epoch uint64, ok bool)
 	Holds            func(epoch uint64) bool
 	AwaitLease       func(ctx context.Context, epoch uint64) bool

@@ -54,6 +54,9 @@ func (v *Visit) offerWarming(res *http.Response) {
 	if !request.Warm || !hasTarget || !generated {
 		return
 	}
+	if v.server.LoadedModels != nil {
+		return // the other server could unload a model for it
+	}
 
 	body, whole := request.Body.Whole(request.Length)
 	if !whole {

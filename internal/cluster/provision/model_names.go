@@ -22,6 +22,9 @@ func (m Model) routeNames(group string) (names []string, served string) {
 	if len(names) == 0 {
 		names = []string{group}
 	}
+	if servers.Of(m.Preset).Swaps(m.Model) {
+		return names, ""
+	}
 	// A server of the operator's own gets its requests unchanged, unless model is set.
 	if m.isOwn() {
 		return names, m.Model
