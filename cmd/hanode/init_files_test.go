@@ -140,7 +140,7 @@ func TestInit_FilesInTheManual(t *testing.T) {
 		m := regexp.MustCompile("```yaml\n([^`]*\nmodels:\n[^`]*)```").FindStringSubmatch(string(data))
 		if m == nil ||
 			strings.Count(m[1], "\n") > 20 ||
-			!initAndCheck(t, t.TempDir(), regexp.MustCompile(`/opt/\S+/bin/`).ReplaceAllString(m[1], "")) {
+			!initAndCheck(t, t.TempDir(), regexp.MustCompile(`/(?:opt/\S+|usr/local)/bin/`).ReplaceAllString(m[1], "")) {
 			t.Errorf("%s needs a valid file of at most 20 lines: %q", page, m)
 		}
 	}
@@ -149,7 +149,7 @@ func TestInit_FilesInTheManual(t *testing.T) {
 func TestInit_ExamplesOfTheTaskPages(t *testing.T) {
 	stubPrograms(t)
 	wholeFile := regexp.MustCompile("```yaml\n(hosts:[^`]*)```")
-	programDir := regexp.MustCompile(`/opt/\S+/bin/`)
+	programDir := regexp.MustCompile(`/(?:opt/\S+|usr/local)/bin/`)
 	ownProgram := regexp.MustCompile(`(command:(?: >-)?\s+)(?:uvicorn|python|whisper-server|\S+/notes)`)
 	pages, _ := filepath.Glob("../../docs/*.md")
 	recipes, _ := filepath.Glob("../../docs/recipes/*.md")

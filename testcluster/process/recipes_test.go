@@ -5,8 +5,10 @@
 package process
 
 import (
+	"bufio"
 	"cmp"
 	"context"
+	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -18,6 +20,8 @@ import (
 	"github.com/hastate/hastate/internal/testutil/memdir"
 	"github.com/hastate/hastate/testcluster/gguf"
 )
+
+var litellmDir = flag.String("litellm", "", "the directory with LiteLLM's packages, for TestRecipes")
 
 // recipeBlock matches a code block, and the name of a file if "as `NAME`:" comes before it.
 var recipeBlock = regexp.MustCompile("(?ms)(?:as `([^`\n]+)`:\n\n)?^```(\\w+)\n(.*?)^```$")
@@ -76,9 +80,18 @@ func TestRecipes(t *testing.T) {
 		t.Fatal("there are no recipes")
 	}
 	binds := recipePrerequisites(t)
+	ownBinds := map[string]func(*testing.T) []string{
+		"litellm":               litellmPrerequisites,
+		"more-models-than-gpus": ollamaPrerequisites,
+	}
 
 	for _, page := range pages {
-		t.Run(strings.TrimSuffix(filepath.Base(page), ".md"), func(t *testing.T) {
+		name := strings.TrimSuffix(filepath.Base(page), ".md")
+		t.Run(name, func(t *testing.T) {
+			binds := binds
+			if own := ownBinds[name]; own != nil {
+				binds = own(t)
+			}
 			r := parseRecipe(t, read(t, page))
 			hosts := []int{1, 2, 3}
 			if strings.Contains(r.script, "10.0.0.4") {
@@ -90,29 +103,60 @@ func TestRecipes(t *testing.T) {
 			}
 			s.on(operatorHost, "ln -s /srv/notes /srv/speech.wav .")
 
-			// A recipe runs apply up to four times.
-			ctx, cancel := context.WithTimeout(t.Context(), 4*siteTimeout)
-			defer cancel()
 			script := read(t, "testdata/reader.sh") + r.script
-			printed, err := s.rig(ctx, "op", strconv.Itoa(operatorHost), script).CombinedOutput()
-			if err != nil {
-				t.Fatalf("%v:\n%s", err, printed)
+			// Some pages promise more than their commands show.
+			if checks, err := os.ReadFile("testdata/recipes/" + name + ".sh"); err == nil {
+				script += read(t, "testdata/recipes/lose_host.sh") + string(checks)
 			}
-			r.check(t, string(printed))
+			r.check(t, s.follow(script))
 		})
 	}
 }
 
-// recipePrerequisites returns the mounts of the programs and models that the recipes ask for.
+// follow runs a script as the operator, and returns its output. If that has a line "power off
+// 10.0.0.N", it cuts that host's power at once.
+func (s *site) follow(script string) string {
+	// A recipe runs apply up to four times.
+	ctx, cancel := context.WithTimeout(s.t.Context(), 4*siteTimeout)
+	defer cancel()
+	cmd := s.rig(ctx, "op", strconv.Itoa(operatorHost), script)
+	output, err := cmd.StdoutPipe()
+	cmd.Stderr = cmd.Stdout
+	if err := cmp.Or(err, cmd.Start()); err != nil {
+		s.t.Fatal(err)
+	}
+	// After a timeout, the script's children may keep the pipe open.
+	context.AfterFunc(ctx, func() { _ = output.Close() })
+
+	var printed strings.Builder
+	lines := bufio.NewScanner(output)
+	lines.Buffer(nil, 1<<20)
+	for lines.Scan() {
+		fmt.Fprintln(&printed, lines.Text())
+		var host int
+		if _, err := fmt.Sscanf(lines.Text(), "power off 10.0.0.%d", &host); err == nil {
+			s.powerOff(host)
+		}
+	}
+	if err := cmp.Or(cmd.Wait(), lines.Err()); err != nil {
+		s.t.Fatalf("%v:\n%s", err, &printed)
+	}
+	return printed.String()
+}
+
+// shareFile writes a file that any user of the hosts can read and run, and returns its path.
+func shareFile(t *testing.T, dir, name string, content []byte) string {
+	path := filepath.Join(dir, name)
+	if err := cmp.Or(os.WriteFile(path, content, 0o755), os.Chmod(path, 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+// recipePrerequisites returns the mounts of the programs and models that most recipes ask for.
 func recipePrerequisites(t *testing.T) []string {
 	dir := readableDir(t)
-	write := func(name string, content []byte) string {
-		path := filepath.Join(dir, name)
-		if err := cmp.Or(os.WriteFile(path, content, 0o755), os.Chmod(path, 0o755)); err != nil {
-			t.Fatal(err)
-		}
-		return path
-	}
+	write := func(name string, content []byte) string { return shareFile(t, dir, name, content) }
 	chat := write("chat.gguf", gguf.Scripted())
 	// These flags keep a transcription to about a second on one core.
 	whisper := write("whisper-server", []byte("#!/bin/sh\n"+
@@ -132,6 +176,40 @@ func recipePrerequisites(t *testing.T) []string {
 		*speechDir + "/model.bin:/srv/whisper.bin",
 		*speechDir + "/speech.wav:/srv/speech.wav",
 		dir + "/notes:/srv/notes",
+	}
+}
+
+// litellmPrerequisites returns the mounts of LiteLLM, llama.cpp and a model whose responses take seconds.
+func litellmPrerequisites(t *testing.T) []string {
+	dir := readableDir(t)
+	// The variables keep it from downloading its tables.
+	program := "#!/bin/sh\n" +
+		"export LITELLM_LOCAL_MODEL_COST_MAP=True LITELLM_LOCAL_ANTHROPIC_BETA_HEADERS=True\n" +
+		`PYTHONPATH=/opt/litellm exec /opt/venv/bin/python /opt/litellm/bin/litellm "$@"`
+	return []string{
+		prefixOf(t, *llamaServerPath) + ":/opt/llama.cpp",
+		pythonPrefix(t) + ":/opt/venv",
+		*litellmDir + ":/opt/litellm",
+		shareFile(t, dir, "litellm", []byte(program)) + ":/usr/local/bin/litellm",
+		shareFile(t, dir, "model.gguf", gguf.Small(1)) + ":/srv/model.gguf",
+	}
+}
+
+// ollamaPrerequisites returns the mounts of Ollama, and of the models that it seems to download.
+func ollamaPrerequisites(t *testing.T) []string {
+	dir := readableDir(t)
+	for seed, model := range []string{"qwen3", "gemma3", "llama3.2"} {
+		shareFile(t, dir, model+".gguf", gguf.Small(uint64(seed)))
+		shareFile(t, dir, model, fmt.Appendf(nil, "FROM %s.gguf\nPARAMETER num_thread 1\nTEMPLATE \"\"\"%s\"\"\"\n",
+			model, gguf.ScriptedOllamaTemplate))
+	}
+	program := "#!/bin/sh\n" +
+		`[ "$1" != pull ] || set -- create "$2" --file "/srv/registry/$2"` + "\n" +
+		`OLLAMA_NO_CLOUD=1 exec /opt/ollama/bin/ollama "$@"`
+	return []string{
+		prefixOf(t, *ollamaPath) + ":/opt/ollama",
+		shareFile(t, dir, "ollama", []byte(program)) + ":/usr/local/bin/ollama",
+		dir + ":/srv/registry",
 	}
 }
 

@@ -39,7 +39,9 @@ test-team: host-image production-package $(TOOLS)/hastate-$(TEAM_RELEASE).deb ##
 test-recipes: host-image production-package ## as root: the files and commands of docs/recipes, with real servers; RUN=python-model
 	@llama=$$(scripts/model-server.sh llama-server) && whisper=$$(scripts/model-server.sh whisper-server) && \
 		speech=$$(testcluster/workloads/install.sh speech) && python/scripts/environment.sh >/dev/null && \
-		$(PRODUCTION_TEST) -run '^TestRecipes$$/$(RUN)' $(PRODUCTION_ARGS) -llama-server "$$llama" -whisper-server "$$whisper" -speech "$$speech"
+		ollama=$$(scripts/model-server.sh ollama) && litellm=$$(testcluster/workloads/install.sh litellm) && \
+		$(PRODUCTION_TEST) -run '^TestRecipes$$/$(RUN)' $(PRODUCTION_ARGS) -llama-server "$$llama" -whisper-server "$$whisper" -speech "$$speech" \
+		-ollama "$$ollama" -litellm "$$litellm"
 
 test-production: host-image production-package $(TOOLS)/hastate-$(FLEET_RELEASE).deb $(TOOLS)/hastate-$(PREVIOUS_RELEASE).deb testcluster/clients/node_modules/.package-lock.json ## the same, docs/production.md and upgrades with real servers; RUN=Servers/ollama, VLLM_ENV
 	@llama='$(LLAMA_SERVER)' ollama='$(OLLAMA)'; \

@@ -1,9 +1,10 @@
 #!/bin/bash
 # SPDX-License-Identifier: Apache-2.0
-# install.sh python|stateful|speech: prints a directory for make test-workloads, and creates it in bin/ first if necessary.
+# install.sh python|stateful|litellm|speech: prints a directory for the tests, and creates it in bin/ first if necessary.
 #
 # python is an environment with MLServer, FastAPI and the clients. It needs Python 3.11 or later.
 # stateful is one with Gradio, the MCP SDK and Playwright.
+# litellm has its packages, for the Python of python/scripts/environment.sh.
 # speech has whisper-tiny from Hugging Face in model.bin, and a spoken sentence in speech.wav. It needs flite.
 set -euo pipefail
 part=${1:-}
@@ -13,8 +14,9 @@ prefix=$(cd "$here/../.." && pwd)/bin/workloads-$part
 case $part in
 python) recipe=$(cksum <"$here/requirements.txt") ;;
 stateful) recipe=$(cksum <"$here/stateful-requirements.txt") ;;
+litellm) recipe=$(cksum <"$here/litellm-requirements.txt") ;;
 speech) recipe=$(cat "$0" "$here/convert_whisper.py" | cksum) ;;
-*) echo "usage: install.sh python|stateful|speech" >&2; exit 2 ;;
+*) echo "usage: install.sh python|stateful|litellm|speech" >&2; exit 2 ;;
 esac
 
 install_requirements() {
@@ -26,6 +28,11 @@ install_requirements() {
 install_python() { install_requirements requirements.txt; }
 
 install_stateful() { install_requirements stateful-requirements.txt; }
+
+install_litellm() {
+  "$("$here/../../python/scripts/environment.sh")" -m pip install --quiet --disable-pip-version-check --root-user-action ignore \
+    --no-deps --target "$prefix" -r "$here/litellm-requirements.txt"
+}
 
 install_speech() {
   command -v flite >/dev/null || { echo "flite is missing: install Debian's package of that name"; exit 1; }
