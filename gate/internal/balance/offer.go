@@ -77,6 +77,13 @@ func (o Offer) HasLoaded(model string) bool {
 	return strings.Contains("\n"+o.Loaded, "\n"+plainName(model)+"\n")
 }
 
+// Without returns the models that are not among the others.
+func Without(models, others []string) []string {
+	return slices.DeleteFunc(slices.Clone(models), func(model string) bool {
+		return slices.ContainsFunc(others, func(other string) bool { return plainName(other) == plainName(model) })
+	})
+}
+
 // OrderForSwap sorts servers of which one has to load a model: first by how few models they hold, and
 // then by how few requests they run. Ties are random. With a fixed order, two models could displace each
 // other at one server forever, while the other holds an unused one.

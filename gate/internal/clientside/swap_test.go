@@ -127,6 +127,32 @@ func TestSwap_AServerThatLoadsIsNotEmpty(t *testing.T) {
 	})
 }
 
+func TestSwap_ADisplacedModelMoves(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newSwappingPool(t, gate.BalanceSpread)
+		p.load(t, "n1", "a:latest", "b:latest")
+		p.load(t, "n2", "c", "d")
+		p.load(t, "n3")
+		var clients sync.WaitGroup
+		defer clients.Wait()
+		for _, model := range []string{"a", "b"} {
+			clients.Go(func() {
+				gatetest.Ask(t, p.nodes[0], "POST", gatetest.ChatPath, chatWith(model, 1)+slowRequest)
+			})
+			<-time.After(time.Millisecond) // in fake time
+		}
+		gatetest.Until(t, gatetest.Equals("requests", p.requests.Load, 2))
+
+		// The request for b waits while a is loaded and runs.
+		for _, loaded := range [][]string{nil, {"a:latest"}} {
+			p.loaded.Store("n1", loaded)
+			<-time.After(2 * time.Second)
+			gatetest.UntilReports(t, p.nodes[0], 1, func(s balance.Server) bool { return s.Loaded == "b\n" })
+			p.expect(t, "a", "n3")
+		}
+	})
+}
+
 func TestSwap_NoServerIsWarmed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newSwappingPool(t, gate.BalanceSpread)
