@@ -113,6 +113,7 @@ type Node struct {
 	exposure exposure
 
 	impairment *impairment.Monitor
+	ranks      rankServer
 	// reportLastRequests is nil without a gate.
 	reportLastRequests func()
 
@@ -290,6 +291,7 @@ func (n *Node) Run(ctx context.Context) error {
 	n.dir.Retry.Enable(work)
 	n.kept.leases.Store(sharedlease.FromContext(ctx))
 	n.kept.counts.Store(sharedcount.FromContext(ctx))
+	n.connectRank(ctx)
 	n.running.Store(true)
 	fatal := make(chan error, 1)
 	wait := n.tasks.StartNode(work, func(err error) {

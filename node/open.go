@@ -229,6 +229,7 @@ func (n *Node) openServices() error {
 	n.openDrills()
 	n.openAvailability()
 	n.openImpairment()
+	pb.RegisterRankServiceServer(n.grpcServer, &n.ranks)
 	pb.RegisterAuditServiceServer(n.grpcServer, audit.Server{State: n.machine, Read: n.reads.Read})
 	return nil
 }

@@ -17,6 +17,7 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -27,6 +28,7 @@ import (
 	"github.com/hastate/hastate/internal/hanode/reloader"
 	"github.com/hastate/hastate/internal/process/child"
 	"github.com/hastate/hastate/internal/process/container"
+	"github.com/hastate/hastate/internal/process/ranklink"
 	"github.com/hastate/hastate/internal/process/startcheck"
 	"github.com/hastate/hastate/internal/servers"
 	"github.com/hastate/hastate/node"
@@ -58,6 +60,8 @@ type server struct {
 	gateFenced bool
 	// check is nil if it has none.
 	check *startcheck.Check
+	// vacateTimeout is how long a worker's stop waits for the head to move its requests.
+	vacateTimeout time.Duration
 }
 
 // newServer prepares the model server that the options name, and tells the node's configuration
@@ -67,8 +71,14 @@ func newServer(o config.Options, cfg *node.Config) (*server, error) {
 	if len(c.Command) == 0 && len(c.SpareGPUs) > 0 {
 		return nil, errors.New("a spare needs the model server's command: hanode run ... -- COMMAND")
 	}
+	if len(c.Command) == 0 && (c.IsWorker() || len(c.Workers) > 0) {
+		return nil, errors.New("a rank of a server across hosts needs child.command")
+	}
 	if len(c.Command) == 0 {
 		return nil, nil //nolint:nilnil // there is none
+	}
+	if c.IsWorker() {
+		return newWorker(o, cfg)
 	}
 	if len(cfg.Instances) != 1 {
 		return nil, fmt.Errorf("there are %d instances and the command of one model server: "+
@@ -97,45 +107,16 @@ func newServer(o config.Options, cfg *node.Config) (*server, error) {
 		}
 		in.Version = nil // the child knows which one runs
 	}
-	mark, err := filepath.Abs(o.DataDir)
-	if err != nil {
-		return nil, fmt.Errorf("resolve the data directory: %w", err)
-	}
-	s := &server{group: cmp.Or(in.Group, hastate.DefaultGroup), log: cfg.Logger}
-	s.check = startcheck.New(o.CheckCommand(), o.DataDir, cfg.Logger)
-	to := io.Writer(os.Stderr)
-	prefix := c.Command[0]
-	if c.Log != "" {
-		file, err := child.OpenRotated(c.Log, c.LogBytes)
-		if err != nil {
-			return nil, err
-		}
-		to = file
-		prefix = ""
-		s.file = file
-	} else {
-		prefix = filepath.Base(prefix) + ": "
-	}
-	s.output = asyncwriter.New(to, outputMemory)
-	s.Child, err = child.New(child.Config{
-		Command:      c.Command,
-		Model:        version,
-		Mark:         o.NodeID + " " + mark,
-		Once:         c.Restart == config.RestartNever,
-		Crashes:      c.Crashes,
-		Window:       c.Window,
-		StartTimeout: c.StartTimeout,
-		StopTimeout:  c.StopTimeout,
-		Check:        s.check,
-		Output:       child.Lines(s.output, prefix),
-		Logger:       cfg.Logger,
-		Cold:         in.Attach.Standby == instance.StandbyCold,
-		SpareGPUs:    c.SpareGPUs,
-		HidesSleep:   servers.Of(in.Attach.Kind).HidesSleep,
+	s, err := openServer(o, cfg.Logger, child.Config{
+		Model:      version,
+		Once:       c.Restart == config.RestartNever,
+		Cold:       in.Attach.Standby == instance.StandbyCold,
+		HidesSleep: servers.Of(in.Attach.Kind).HidesSleep,
 	})
 	if err != nil {
-		return nil, errors.Join(err, s.close())
+		return nil, err
 	}
+	s.group = cmp.Or(in.Group, hastate.DefaultGroup)
 	in.Open = s.Attach
 	in.Kill = s.Kill
 	in.Metrics = s.Metrics(s.group)
@@ -146,6 +127,67 @@ func newServer(o config.Options, cfg *node.Config) (*server, error) {
 		in.OnLease = s.tellKeeper
 	}
 	if err := s.checkContainer(c.Command, in.Attach.Kind); err != nil {
+		return nil, errors.Join(err, s.close())
+	}
+	return s, nil
+}
+
+// newWorker prepares a rank that the node of its head starts and stops. It has no instance.
+func newWorker(o config.Options, cfg *node.Config) (*server, error) {
+	if len(cfg.Instances) > 0 || o.TLS.CA == "" {
+		return nil, errors.New("a worker runs the commands of its head, so it needs tls, and can have no instance")
+	}
+	if err := o.Child.Validate(); err != nil {
+		return nil, err
+	}
+	head := child.Head{NodeID: o.Child.Head.NodeID, Variables: o.Child.Head.Variables}
+	s, err := openServer(o, cfg.Logger, child.Config{Head: head})
+	if err != nil {
+		return nil, err
+	}
+	s.gateFenced = true // it serves only through its head
+	s.vacateTimeout = o.Gate.StopTimeout
+	return s, nil
+}
+
+// openServer completes a server's configuration from the options, and opens its log.
+func openServer(o config.Options, log *slog.Logger, cfg child.Config) (*server, error) {
+	c := o.Child
+	mark, err := filepath.Abs(o.DataDir)
+	if err != nil {
+		return nil, fmt.Errorf("resolve the data directory: %w", err)
+	}
+	s := &server{log: log, check: startcheck.New(o.CheckCommand(), o.DataDir, log)}
+	to := io.Writer(os.Stderr)
+	prefix := filepath.Base(c.Command[0]) + ": "
+	if c.Log != "" {
+		file, err := child.OpenRotated(c.Log, c.LogBytes)
+		if err != nil {
+			return nil, err
+		}
+		to = file
+		prefix = ""
+		s.file = file
+	}
+	s.output = asyncwriter.New(to, outputMemory)
+
+	cfg.Command = c.Command
+	cfg.Mark = o.NodeID + " " + mark
+	cfg.Crashes = c.Crashes
+	cfg.Window = c.Window
+	cfg.StartTimeout = c.StartTimeout
+	cfg.StopTimeout = c.StopTimeout
+	cfg.SpareGPUs = c.SpareGPUs
+	cfg.Check = s.check
+	cfg.Output = child.Lines(s.output, prefix)
+	cfg.Logger = log
+	for _, w := range c.Workers {
+		cfg.Workers = append(cfg.Workers, child.Worker{
+			NodeID: w.NodeID, Host: cmp.Or(w.Host, w.NodeID), Command: w.Command,
+		})
+	}
+	s.Child, err = child.New(cfg)
+	if err != nil {
 		return nil, errors.Join(err, s.close())
 	}
 	return s, nil
@@ -201,6 +243,18 @@ func (s *server) close() error {
 	return s.file.Close()
 }
 
+// vacateWorker lets the head stop a worker's rank in order, before the node stops for a cause.
+func (s *server) vacateWorker(ctx context.Context, cause error) {
+	if !s.IsWorker() || errors.Is(cause, node.ErrReload) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.vacateTimeout)
+	defer cancel()
+	if _, err := s.Vacate(ctx); err != nil {
+		s.log.Warn("stopping the rank anyway", "reason", err)
+	}
+}
+
 // serve runs the node, and the model server for as long: it is ended when the node has handed over.
 // If the server ends for good by itself the node hands over and ends, too; the error is then a
 // *child.EndedError.
@@ -226,13 +280,17 @@ func serve(ctx context.Context, n *node.Node, s *server, r *reloader.Reloader) e
 		last = s.Run(life)
 		cancel(node.ErrServerEnded)
 	})
+	running, stopNode := context.WithCancelCause(ranklink.With(context.WithoutCancel(ctx), s.Child))
+	defer stopNode(nil)
 	tasks.Go(func() {
 		for {
 			select {
 			case <-again:
 				s.Again()
 			case <-ctx.Done():
+				s.vacateWorker(running, context.Cause(ctx))
 				s.Leave() // while the node hands over: a new one would only be in the way
+				stopNode(context.Cause(ctx))
 				return
 			}
 		}
@@ -245,7 +303,8 @@ func serve(ctx context.Context, n *node.Node, s *server, r *reloader.Reloader) e
 			return leader == "" || g.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING
 		})
 	})
-	err := n.Run(ctx)
+	err := n.Run(running)
+	stopNode(nil)
 	if err == nil && s.gateFenced && errors.Is(context.Cause(ctx), node.ErrReload) {
 		err = r.Release(s.Child)
 	}

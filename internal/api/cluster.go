@@ -95,6 +95,7 @@ func (s *Services) status(ctx context.Context, req *pb.StatusRequest, checkRoute
 	if req.GetAskOthers() {
 		problems = append(problems, addUnservedRequests(res)...)
 		problems = append(problems, s.addClientCertificates(res, there)...)
+		s.addUptimes(res, there)
 	}
 	problems = slices.Concat(problems, s.addReplicas(res, there), addBackupSettings(res, there.backups), ofFleet)
 	res.DrainedHosts = s.drainedHosts(res.GetMembers())

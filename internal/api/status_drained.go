@@ -51,7 +51,17 @@ var expectedOfDrained = []problem.Code{
 // too few for its load, remains one.
 func withoutDrained(problems []problem.Problem, st *pb.StatusResponse) []problem.Problem {
 	for _, drained := range st.GetDrainedHosts() {
-		isThere := func(node string) bool { return slices.Contains(drained.GetNodeIds(), node) }
+		// A server across hosts stops with any of its ranks.
+		stopped := slices.Clone(drained.GetNodeIds())
+		for _, server := range st.GetUptimes() {
+			if slices.ContainsFunc(
+				server.GetWorkerNodeIds(),
+				func(id string) bool { return slices.Contains(stopped, id) },
+			) {
+				stopped = append(stopped, server.GetNodeId())
+			}
+		}
+		isThere := func(node string) bool { return slices.Contains(stopped, node) }
 		problems = slices.DeleteFunc(problems, func(p problem.Problem) bool {
 			if p.Code == problem.NoStandby {
 				return slices.ContainsFunc(instancesOf(p.Group, st.GetInstances()), func(in *pb.Instance) bool {

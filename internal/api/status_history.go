@@ -12,16 +12,24 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// addHistory adds what the nodes remember: the servers' uptimes to a status, and their starts to
-// problems.
-func (s *Services) addHistory(res *pb.StatusResponse, there surroundings, problems []problem.Problem) {
-	reports := append(slices.Collect(maps.Values(there.responses)), s.cfg.Holders.Drains())
-	for _, report := range reports {
+// nodeReports returns what this node and the others remember.
+func (s *Services) nodeReports(there surroundings) []*pb.DrainsResponse {
+	return append(slices.Collect(maps.Values(there.responses)), s.cfg.Holders.Drains())
+}
+
+// addUptimes adds the servers' uptimes to a status.
+func (s *Services) addUptimes(res *pb.StatusResponse, there surroundings) {
+	for _, report := range s.nodeReports(there) {
 		res.Uptimes = append(res.Uptimes, report.GetUptimes()...)
 	}
 	slices.SortFunc(res.Uptimes, func(a, b *pb.ServerUptime) int {
 		return cmp.Or(cmp.Compare(a.GetGroup(), b.GetGroup()), cmp.Compare(a.GetNodeId(), b.GetNodeId()))
 	})
+}
+
+// addHistory adds to problems when they began.
+func (s *Services) addHistory(res *pb.StatusResponse, there surroundings, problems []problem.Problem) {
+	reports := s.nodeReports(there)
 
 	// The earliest start counts, because a voter may have restarted since.
 	res.ProblemSinceUnixMs = map[string]int64{}

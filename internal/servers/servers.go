@@ -89,6 +89,8 @@ type Init struct {
 	RouterFlags []string
 	// RendezvousFlag moves the further ports that the server derives from its own for DP attention.
 	RendezvousFlag string
+	// Ranks is set if the server can run across hosts.
+	Ranks RankSettings
 	// Vulkan is set if the server may find GPUs that CUDA_VISIBLE_DEVICES does not hide.
 	Vulkan bool
 	// CacheDir is where the server's image keeps what makes a second start faster.
@@ -113,6 +115,18 @@ type Init struct {
 	CustomRoutes bool
 	// Ports is set if the server has separate ports for HTTP, gRPC and metrics.
 	Ports PortSettings
+}
+
+// RankSettings tell each host of a server across hosts its part.
+type RankSettings struct {
+	// Flags are pairs of a flag and its value, with the placeholders of a fleet file.
+	Flags []string
+	// RankFlag is the one of them that differs between the hosts.
+	RankFlag string
+	// WorkerFlags are for all ranks but the first.
+	WorkerFlags []string
+	// AddressVariable sets the address at which the other ranks reach one.
+	AddressVariable string
 }
 
 // PortSettings names the flags or variables that move a server's ports. That for gRPC is in
@@ -155,6 +169,13 @@ var table = []Kind{
 			SleepNeeds:    []string{"--enable-sleep-mode", "VLLM_SERVER_DEV_MODE=1"},
 			CacheDir:      "/root/.cache/vllm",
 			CacheVariable: "VLLM_CACHE_ROOT",
+			Ranks: RankSettings{
+				Flags: []string{
+					"--distributed-executor-backend", "mp", "--nnodes", "{ranks}", "--node-rank", "{rank}",
+					"--master-addr", "{head}", "--master-port", "{head_port}",
+				},
+				RankFlag: "--node-rank", WorkerFlags: []string{"--headless"}, AddressVariable: "VLLM_HOST_IP",
+			},
 		},
 	},
 	{
@@ -173,6 +194,18 @@ var table = []Kind{
 			NameFlags: []string{"--served-model-name"}, NotInName: ":", MemoryFlag: "--mem-fraction-static",
 			SleepNeeds:     []string{"--enable-memory-saver", "--enable-weights-cpu-backup", "--admin-api-key"},
 			RendezvousFlag: "--dist-init-addr", CacheDir: "/root/.cache", CacheVariable: "SGLANG_CACHE_DIR",
+			Ranks: RankSettings{
+				Flags: []string{
+					"--nnodes",
+					"{ranks}",
+					"--node-rank",
+					"{rank}",
+					"--dist-init-addr",
+					"{head}:{head_port}",
+				},
+				RankFlag:        "--node-rank",
+				AddressVariable: "SGLANG_HOST_IP",
+			},
 		},
 	},
 	{

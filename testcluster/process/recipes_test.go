@@ -83,6 +83,9 @@ func TestRecipes(t *testing.T) {
 	ownBinds := map[string]func(*testing.T) []string{
 		"litellm":               litellmPrerequisites,
 		"more-models-than-gpus": ollamaPrerequisites,
+		"one-model-across-hosts": func(t *testing.T) []string {
+			return []string{buildFakeRank(t) + ":/opt/vllm/bin/vllm", readableDir(t) + ":/srv/big"}
+		},
 	}
 
 	for _, page := range pages {

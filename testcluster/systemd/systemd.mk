@@ -10,7 +10,7 @@ TEAM_RELEASE := 31eb4679
 PACKAGE = GORELEASER=$(TOOLS)/goreleaser testcluster/systemd/package.sh
 PRODUCTION_TEST = go test -count=1 -tags process -timeout 3h -v ./testcluster/process
 PRODUCTION_ARGS = -args -host-image '$(abspath $(HOST_IMAGE))' -package $(TOOLS)/hastate.deb -fleet-package $(TOOLS)/hastate-$(FLEET_RELEASE).deb
-.PHONY: host-image production-package test-production test-production-quick test-apply test-apply-spare test-team test-recipes
+.PHONY: host-image production-package test-production test-production-quick test-apply test-apply-spare test-across test-team test-recipes
 test-production: export PATH := $(TOOLS)/nodejs/bin:$(PATH)
 
 host-image:
@@ -32,6 +32,10 @@ test-apply: host-image production-package $(TOOLS)/hastate-$(FLEET_RELEASE).deb 
 test-apply-spare: host-image production-package ## as root: change the command of a model's only llama-server under load, with a spare; LLAMA_SERVER
 	@llama='$(LLAMA_SERVER)'; llama=$${llama:-$$(scripts/model-server.sh llama-server)} && \
 		$(PRODUCTION_TEST) -run '^TestProduction_SpareCoversApply$$' $(PRODUCTION_ARGS) -llama-server "$$llama"
+
+test-across: host-image production-package ## as root: servers across hosts in random faults and changes, and real vLLM and SGLang as two ranks; RUN=Faults, VLLM_ENV, SGLANG_ENV
+	@vllm=$$($(call server_env,vllm,$(VLLM_ENV))) && sglang=$$($(call server_env,sglang,$(SGLANG_ENV))) && \
+		$(PRODUCTION_TEST) -run '^TestRanksOnHosts_$(RUN)' $(PRODUCTION_ARGS) -vllm-env "$$vllm" -sglang-env "$$sglang"
 
 test-team: host-image production-package $(TOOLS)/hastate-$(TEAM_RELEASE).deb ## as root: operators take turns and lock others out, and certificates are renewed and expire, under load; RUN=Renews
 	$(PRODUCTION_TEST) -run '^TestProduction_Team$(RUN)' $(PRODUCTION_ARGS) -team-package $(TOOLS)/hastate-$(TEAM_RELEASE).deb

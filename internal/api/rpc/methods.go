@@ -157,6 +157,7 @@ var methods = []Method{
 	{Name: pb.PeerService_Granted_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
 	{Name: pb.PeerService_Fence_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
 	{Name: pb.GateHealthService_ReportHealth_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
+	{Name: pb.RankService_OrderRank_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
 	{Name: pb.PeerService_CancelDrain_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
 	{Name: pb.PeerService_Forward_FullMethodName, Audience: Peer, Mutates: true},
 

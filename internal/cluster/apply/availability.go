@@ -37,7 +37,7 @@ func (r *Run) awaitSafe(ctx context.Context, h *host, voter string, servers []st
 	// An install restarts the servers one at a time, but a host that leaves stops them together.
 	together := !h.inFile()
 	err := r.awaitStatus(ctx, recoveryTimeout, func(status *pb.StatusResponse) error {
-		return checkSafeToStop(status, voter, servers, together, r.cutOff...)
+		return checkSafeToStop(status, voter, r.headsOf(servers), together, r.cutOff...)
 	})
 	if err != nil {
 		return Error{

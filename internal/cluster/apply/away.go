@@ -51,7 +51,7 @@ func (r *Run) countUnavailable(group string) int {
 	count := len(broken)
 	for _, h := range r.hosts {
 		for _, id := range ready {
-			if h.drained() && h.has(findMember(r.status, id)) {
+			if h.drained() && r.needs(findMember(r.status, id), h) {
 				count++
 			}
 		}
@@ -92,9 +92,13 @@ func (r *Run) checkReplacementsRun() error {
 func serverDigests(files provision.Files) map[string]string {
 	digests := map[string]string{}
 	for _, s := range files.ServerConfigs() {
-		digests[s.NodeID] = revision.Digest(map[string]string{
+		parts := map[string]string{
 			"group": s.Group, "command": strings.Join(s.Command, "\n"), "env": s.Env, "version": s.Version,
-		})
+		}
+		for _, worker := range s.Workers {
+			parts["worker "+worker.NodeID] = strings.Join(worker.Command, "\n")
+		}
+		digests[s.NodeID] = revision.Digest(parts)
 	}
 	return digests
 }

@@ -35,7 +35,7 @@
 // the cluster or restores its quorum, and only then can it take the lock.
 //
 // [Restart], [Drain], [Resume], [Logs] and [Reset] use the same inspection, and have no steps. away.go
-// has what a run does about a host that is drained or off.
+// has what a run does about a host that is drained or off, and ranks.go about a server across hosts.
 //
 // # Commands on a host
 //

@@ -3,6 +3,7 @@
 package apply
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -146,8 +147,13 @@ func (r *Run) awaitDispensable(ctx context.Context, h *host, checks ...func(*hos
 func (r *Run) staysUp(h *host, nodeID string) bool {
 	member := findMember(r.status, nodeID)
 	return member.GetReachable() && !slices.ContainsFunc(r.hosts, func(other *host) bool {
-		return (other == h || r.isDrained(other)) && other.has(member)
+		return (other == h || r.isDrained(other)) && r.needs(member, other)
 	})
+}
+
+// needs reports whether a member, or a rank of its server, is on a host.
+func (r *Run) needs(member *pb.Member, h *host) bool {
+	return h.has(member) || slices.Contains(r.hostsOfRanks(member.GetNodeId()), h)
 }
 
 // has reports whether a member is on the host.
@@ -216,7 +222,7 @@ func checkFails(problems []*pb.Problem, nodeID string) bool {
 // readyOn returns the node IDs of a group's ready servers on a host.
 func (r *Run) readyOn(h *host, group string) []string {
 	ready, _ := serversOfGroup(r.status, group)
-	return slices.DeleteFunc(ready, func(id string) bool { return !h.has(findMember(r.status, id)) })
+	return slices.DeleteFunc(ready, func(id string) bool { return !r.needs(findMember(r.status, id), h) })
 }
 
 // sparesElsewhere returns the spares that could replace a group's servers on a host, best first.
@@ -277,7 +283,13 @@ func Resume(ctx context.Context, options Options, name string, timeout time.Dura
 	case hasOldFiles():
 		return Error{Cause: errOldFiles, Advice: "its nodes run again: run 'hactl apply', and then resume again"}
 	default:
-		err := r.awaitStatus(ctx, settleTimeout, func(status *pb.StatusResponse) error { return checkBack(status, h) })
+		// Only now can a server with a worker on this host begin to load.
+		patience := settleTimeout
+		isWorker := func(s provision.ServerConfig) bool { return s.Head != "" }
+		if slices.ContainsFunc(h.installed.ServerConfigs(), isWorker) {
+			patience = max(patience, time.Until(deadline))
+		}
+		err := r.awaitStatus(ctx, patience, func(status *pb.StatusResponse) error { return r.checkBack(status, h) })
 		if err != nil && !r.Force {
 			return stillDrained(err)
 		}
@@ -318,7 +330,7 @@ func (r *Run) resumeServers(ctx context.Context, h *host, deadline time.Time) er
 }
 
 // checkBack returns an error unless the cluster sees the host's nodes, and can use its servers.
-func checkBack(status *pb.StatusResponse, h *host) error {
+func (r *Run) checkBack(status *pb.StatusResponse, h *host) error {
 	if err := checkJoined(status, []string{h.ID}); err != nil {
 		return err
 	}
@@ -326,12 +338,15 @@ func checkBack(status *pb.StatusResponse, h *host) error {
 		if err := checkJoined(status, []string{installed.NodeID}); err != nil {
 			return err
 		}
-		server := findServer(status, installed.Group, installed.NodeID)
+		id := cmp.Or(installed.Head, installed.NodeID)
+		server := findServer(status, installed.Group, id)
+		isAway := func(other *host) bool { return other != h && (r.isDrained(other) || other.unreachable()) }
 		switch {
+		case slices.ContainsFunc(r.hostsOfRanks(id), isAway): // it starts when its last host is back
 		case spare.StateOf(server) == spare.Failed || condition.Of(server).Ejects():
-			return fmt.Errorf("%s does not work: %s", installed.NodeID, server.GetReason())
+			return fmt.Errorf("%s does not work: %s", id, server.GetReason())
 		case instance.Suspended(server) == "" && !takesRequests(status, server):
-			return errors.New(strings.TrimSuffix(installed.NodeID+" takes no requests yet: "+server.GetReason(), ": "))
+			return errors.New(strings.TrimSuffix(id+" takes no requests yet: "+server.GetReason(), ": "))
 		}
 	}
 	return nil

@@ -223,7 +223,7 @@ func (r *Run) installSteps() []Step {
 	r.sparesLast(outdated, differences)
 
 	var urgent, others []Step
-	for _, next := range outdated {
+	for _, next := range r.workersFirst(outdated) {
 		h := r.host(next.ID)
 		step := r.installStep(h, differences[h.ID])
 		if h.busy() || len(h.stoppedUnits()) > 0 {
@@ -274,7 +274,7 @@ func (r *Run) installStep(h *host, difference provision.Difference) Step {
 				return err
 			}
 		}
-		if err := r.awaitSafeToInstall(ctx, h, difference.Interrupted); err != nil {
+		if err := r.awaitSafeToInstall(ctx, h, slices.Concat(difference.Interrupted, h.changedSets())); err != nil {
 			return err
 		}
 		release := r.startSpares(ctx, difference.Interrupted)

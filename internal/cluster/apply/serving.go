@@ -76,8 +76,8 @@ func (r *Run) awaitServing(ctx context.Context, groups ...string) error {
 		return errors.Join(errs...)
 	}
 	isLoading := func(server *pb.Instance) bool {
-		return server.GetState() == pb.InstanceState_INSTANCE_STATE_LOADING &&
-			slices.Contains(groups, server.GetGroup())
+		loading := server.GetState() == pb.InstanceState_INSTANCE_STATE_LOADING || ranksAreLoading(r.status, server)
+		return loading && slices.Contains(groups, server.GetGroup())
 	}
 
 	// A server that is loading gets as much time as in a rollout.

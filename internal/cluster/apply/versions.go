@@ -56,11 +56,13 @@ type server struct {
 	host *host
 }
 
-// installedServers returns the servers of a group on the running hosts that are not drained.
+// installedServers returns the servers of a group on the running hosts that are not drained. A
+// server across hosts is on that of its head.
 func (r *Run) installedServers(group string) (servers []server) {
 	for _, h := range r.allHosts() {
 		for _, installed := range h.installed.ServerConfigs() {
-			if installed.Group == group && h.running() && !h.drained() {
+			isDrained := h.drained() || slices.ContainsFunc(r.hostsOfRanks(installed.NodeID), (*host).drained)
+			if installed.Group == group && installed.Head == "" && h.running() && !isDrained {
 				servers = append(servers, server{installed, h})
 			}
 		}

@@ -47,6 +47,12 @@ func (s *server) complete(adopted bool) (err error) {
 		return s.commandAt.errorf("%w", err)
 	}
 
+	if err := s.joinHostNetwork(); err != nil {
+		return err
+	}
+	if err := s.addRankFlags(); err != nil {
+		return err
+	}
 	if err := s.selectGPUs(asWritten); err != nil {
 		return err
 	}
@@ -71,7 +77,8 @@ func (s *server) complete(adopted bool) (err error) {
 	if err := s.checkContainerAddress(); err != nil {
 		return err
 	}
-	if err := s.checkTarget(); err != nil {
+	// A worker need not listen.
+	if err := s.checkTarget(); err != nil && !s.IsWorker() {
 		return err
 	}
 	s.findFurtherPorts(asWritten, slot)
@@ -112,16 +119,17 @@ func (s *server) refuseOrWarn(format string, args ...any) error {
 	return nil
 }
 
-// placeholders replaces the ports' placeholders, {gpu} and {certs}. Without GPUs, {gpu} stays.
+// placeholders replaces the ports' placeholders, those of a rank, {gpu} and {certs}.
+// Without GPUs, {gpu} stays.
 func (s *server) placeholders() *strings.Replacer {
 	slot := portsOfSlot(s.Slot)
-	return strings.NewReplacer(
+	return strings.NewReplacer(append(s.rankPlaceholders(),
 		"{port}", slot.first,
 		"{port2}", slot.second,
 		"{port3}", slot.third,
 		"{gpu}", cmp.Or(s.gpus, "{gpu}"),
 		certsPlaceholder, path.Join(installDir, s.Name),
-	)
+	)...)
 }
 
 // fillPlaceholders replaces the placeholders in the command and in the variables.

@@ -20,7 +20,7 @@
 //     file if there is none (shorthand.go), and otherwise add and replace hosts (file_editor.go).
 //     An error names its line or its flag (position.go).
 //  3. It builds a layout, which says where everything runs: it places the hosts and the servers
-//     (layout.go, spares.go), and gives the servers slots (slots.go).
+//     (layout.go, spares.go, across.go), and gives the servers slots (slots.go).
 //  4. It completes each server's command with a port, GPUs and the flags that hastate needs
 //     (command.go, ports.go, gpus.go, own_server.go), and warns of what will not work
 //     (warnings.go, exposure.go).

@@ -208,7 +208,11 @@ func (s *server) gpuWarnings(neighbors []*server) (warnings []string) {
 	count := len(strings.Split(s.gpus, ","))
 
 	if match := tensorParallel.FindStringSubmatch(line); match != nil {
-		if needed, _ := strconv.Atoi(match[1]); needed > count {
+		needed, _ := strconv.Atoi(match[1])
+		if s.rank != nil {
+			needed /= len(s.rank.set)
+		}
+		if needed > count {
 			warnings = append(warnings, fmt.Sprintf("with%s a server needs %d GPUs, but gets %d: in gpus, %s",
 				match[0], needed, count, gpuAdvice))
 		}

@@ -155,8 +155,13 @@ func Compare(host Host, installed, wanted Files) Difference {
 		}
 	}
 	for _, server := range wanted.ServerConfigs() {
-		if installed.ServerConfig(server.Dir).RestartsForVersion(server) &&
-			!slices.Contains(d.Interrupted, server.NodeID) {
+		before := installed.ServerConfig(server.Dir)
+		ranksChange := before.Group != "" && (before.Head != server.Head || !before.hasWorkersOf(server))
+		switch {
+		case server.Head != "" && !ranksChange: // a worker runs what its head has sent
+			d.Interrupted = slices.DeleteFunc(d.Interrupted, func(id string) bool { return id == server.NodeID })
+		case slices.Contains(d.Interrupted, server.NodeID):
+		case ranksChange || before.RestartsForVersion(server):
 			d.Interrupted = append(d.Interrupted, server.NodeID)
 		}
 	}

@@ -183,6 +183,13 @@ func (l *layout) placeModel(group string) error {
 	if err != nil {
 		return err
 	}
+	sets, err := l.acrossHosts(model, at.key("across"))
+	if err != nil {
+		return err
+	}
+	if len(sets) > 0 {
+		hosts = slices.Concat(sets...)
+	}
 	spareKeys, err := l.spareHosts(model, at.key("spares"))
 	if err != nil {
 		return err
@@ -203,8 +210,17 @@ func (l *layout) placeModel(group string) error {
 		placeURLs(base, hosts, at.key("urls"))
 		return nil
 	}
+	onHost := func(host *placedHost) server { return base.withOverrides(overrideKeys[host], at) }
+	for _, set := range sets {
+		if err := placeRanks(set, onHost, at.key("across")); err != nil {
+			return err
+		}
+	}
+	if len(sets) > 0 {
+		return nil
+	}
 	for _, host := range hosts {
-		host.placeReplicas(base.withOverrides(overrideKeys[host], at))
+		host.placeReplicas(onHost(host))
 	}
 	for host, key := range spareKeys {
 		spare := base.withOverrides(overrideKeys[host], at)
@@ -365,7 +381,7 @@ func (h *placedHost) watchRank(remote *server, hostname string) int {
 // 0.3.0, that is the first server of the default group.
 func (h *placedHost) serverInHostNode() *server {
 	for _, s := range h.servers {
-		if s.Group == hastate.DefaultGroup && !s.Remote && !s.isSpare() {
+		if s.Group == hastate.DefaultGroup && !s.Remote && !s.isSpare() && s.rank == nil {
 			return s
 		}
 	}

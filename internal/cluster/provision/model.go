@@ -31,6 +31,7 @@ type Model struct {
 	Stateless      []string             `yaml:"stateless,flow,omitempty" input:"list"`
 	Canary         block                `yaml:"canary,flow,omitempty"`
 	Hosts          []string             `yaml:"hosts,flow,omitempty" input:"list"`
+	Across         hostSets             `yaml:"across,flow,omitempty"`
 	GPUs           gpuList              `yaml:"gpus,flow,omitempty"`
 	Replicas       int                  `yaml:"replicas,omitempty"`
 	Target         string               `yaml:"target,omitempty"`
@@ -88,7 +89,7 @@ func (m *Model) normalize(group string, at position) error {
 	if err := m.checkOwnKeys(at); err != nil {
 		return err
 	}
-	if err := m.checkCombinations(at); err != nil {
+	if err := cmp.Or(m.checkAcross(at), m.checkCombinations(at)); err != nil {
 		return err
 	}
 

@@ -98,7 +98,7 @@ func (d *templateData) takes(s setting) bool {
 	case s.isUnder(hostNodeSettings...):
 		return d.IsHostNode
 	case s.isUnder(instanceBlock):
-		return d.Server != nil
+		return d.Server != nil && !d.Server.IsWorker()
 	case s.isUnder("node.child"):
 		return d.Server != nil && len(d.Server.Command) > 0
 	}

@@ -18,6 +18,7 @@ import (
 
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/process/ranklink"
 )
 
 //go:embed *.tmpl
@@ -154,6 +155,16 @@ func (r renderer) renderServer(host *placedHost, s *server, files Files) (err er
 		env, err := r.readVariables(host, s)
 		if err != nil {
 			return err
+		}
+		// A head sends each worker its variables.
+		for _, worker := range s.Workers() {
+			theirs, err := r.readVariables(r.host(worker.RankHost()), worker)
+			if err != nil {
+				return err
+			}
+			for name, value := range theirs {
+				env[ranklink.Variable(worker.rank.Number, name)] = value
+			}
 		}
 		files[path.Join(dir, envFile)] = environmentFile(env)
 	}

@@ -35,6 +35,8 @@ type server struct {
 	targetAt position
 	// spareAt is the position of a spare's GPUs. It is nil unless the server is a spare.
 	spareAt *position
+	// rank is nil unless the server is one part of a server across hosts.
+	rank *rank
 
 	// isNew is set if the last run did not have the server.
 	isNew bool

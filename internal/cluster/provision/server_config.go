@@ -31,6 +31,16 @@ type ServerConfig struct {
 	Log string
 	// Env is the content of its envFile.
 	Env string
+	// Head is the node ID of rank 0 if this is a further rank of a server across hosts, or "".
+	Head string
+	// Workers are those further ranks, if this is rank 0.
+	Workers []WorkerConfig
+}
+
+// WorkerConfig is what a head's files say about one of its workers.
+type WorkerConfig struct {
+	NodeID  string `yaml:"node_id"`
+	Command []string
 }
 
 // nodeFile has the keys of a ConfigFile that are read back.
@@ -45,6 +55,11 @@ type nodeFile struct {
 	Child struct {
 		Command []string
 		Log     string
+		Workers []WorkerConfig
+		Head    struct {
+			NodeID string `yaml:"node_id"`
+			Group  string
+		}
 	}
 }
 
@@ -76,21 +91,28 @@ func (f Files) Ports() map[string]string {
 // ServerConfig returns the server in a subdirectory, or the zero value if there is none.
 func (f Files) ServerConfig(dir string) ServerConfig {
 	file := f.nodeFile(dir)
-	if len(file.Instances) == 0 {
-		return ServerConfig{}
-	}
-	return ServerConfig{
+	server := ServerConfig{
 		Dir:     dir,
 		NodeID:  file.ID,
-		Group:   cmp.Or(file.Instances[0].Group, hastate.DefaultGroup),
-		Version: file.Instances[0].Version,
 		Command: file.Child.Command,
 		Log:     file.Child.Log,
 		Env:     f[path.Join(dir, envFile)],
+		Head:    file.Child.Head.NodeID,
+		Workers: file.Child.Workers,
 	}
+	switch {
+	case len(file.Instances) > 0:
+		server.Group = cmp.Or(file.Instances[0].Group, hastate.DefaultGroup)
+		server.Version = file.Instances[0].Version
+	case server.Head != "":
+		server.Group = cmp.Or(file.Child.Head.Group, hastate.DefaultGroup)
+	default:
+		return ServerConfig{}
+	}
+	return server
 }
 
-// ServerConfigs returns all servers of the host.
+// ServerConfigs returns all servers of the host, and its workers of servers across hosts.
 func (f Files) ServerConfigs() (all []ServerConfig) {
 	for _, dir := range f.nodeDirs() {
 		if server := f.ServerConfig(dir); server.Group != "" {
@@ -116,7 +138,13 @@ func (s ServerConfig) FollowsGroup() bool {
 
 // StartsLike reports whether two servers have the same command and variables.
 func (s ServerConfig) StartsLike(other ServerConfig) bool {
-	return slices.Equal(s.Command, other.Command) && s.Env == other.Env
+	return slices.Equal(s.Command, other.Command) && s.Env == other.Env && s.hasWorkersOf(other)
+}
+
+func (s ServerConfig) hasWorkersOf(other ServerConfig) bool {
+	return slices.EqualFunc(s.Workers, other.Workers, func(a, b WorkerConfig) bool {
+		return a.NodeID == b.NodeID && slices.Equal(a.Command, b.Command)
+	})
 }
 
 // RestartsForVersion reports whether a change from s to next gives the server another version. It

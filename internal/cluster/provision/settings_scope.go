@@ -32,6 +32,8 @@ var ownedSettings = map[string]string{
 	"node.child.command":       "use the model's command",
 	"node.child.check":         "use the model's check",
 	"node.child.spare_gpus":    "use the model's spares",
+	"node.child.workers":       "use the model's across",
+	"node.child.head":          "use the model's across",
 	"node.gate":                "write gate next to node, not in it",
 	"node.instances":           "write instance next to node, not in it",
 	"gate.listen":              ownedAddress,

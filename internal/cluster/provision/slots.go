@@ -44,6 +44,9 @@ func (l *layout) completeServers() error {
 		if err := host.assignSlots(nodeIDs); err != nil {
 			return err
 		}
+	}
+	// A worker's command has a port of its head's slot.
+	for _, host := range l.hosts {
 		l.markSharedMachine(host)
 		if err := host.completeCommands(); err != nil {
 			return err
@@ -151,7 +154,7 @@ func (h *placedHost) completeCommands() error {
 			return err
 		}
 		h.Servers[s.Name] = s.serverRecord
-		if s.Remote {
+		if s.Remote || s.IsWorker() && s.port == 0 {
 			continue
 		}
 

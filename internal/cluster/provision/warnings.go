@@ -109,7 +109,10 @@ func (l *layout) redundancyWarnings() (warnings []string) {
 			"that takes two --hosts, and a third one or a --witness for the quorum"}
 	}
 	for _, group := range l.groups {
-		if hosts := hostsOfGroup[group]; len(hosts) == 1 {
+		if len(l.Models[group].Across) == 1 {
+			warnings = append(warnings,
+				fmt.Sprintf("model %s has one server, and is down while any of its hosts is", group))
+		} else if hosts := hostsOfGroup[group]; len(hosts) == 1 {
 			warnings = append(warnings,
 				fmt.Sprintf("model %s runs only on %s, and cannot survive the loss of that host", group, hosts[0]))
 		}
@@ -127,8 +130,10 @@ func (s *server) warnings() (warnings []string) {
 			"the gate passes only standard inference paths: add your applications' routes to paths in "+FleetFile)
 	}
 	switch {
+	case s.IsWorker(): // the rest is about serving, which its head does
+		return slices.Concat(s.completionWarnings, s.pasteWarnings())
 	case len(s.Command) > 0:
-		return slices.Concat(warnings, s.completionWarnings, s.pasteWarnings(), s.commandWarnings())
+		return slices.Concat(warnings, s.completionWarnings, s.pasteWarnings(), s.rankWarnings(), s.commandWarnings())
 	case s.Remote:
 		return append(warnings,
 			"hanode cannot restart the servers in urls, and only a firewall keeps clients from bypassing the gate")

@@ -30,6 +30,7 @@ func defaultChildOptions() Child {
 	return Child{
 		Command: []string{}, Restart: RestartAlways, Crashes: child.DefaultCrashes, Window: child.DefaultWindow,
 		StopTimeout: child.DefaultStopTimeout, LogBytes: 64 << 20, SpareGPUs: []string{},
+		Workers: []Worker{}, Head: Head{Variables: []string{}},
 		Check: []string{},
 	}
 }

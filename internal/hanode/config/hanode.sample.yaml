@@ -294,6 +294,17 @@ child:
   # Make it a spare on these GPUs: it runs only while its group needs it, and never beside another
   # spare of this host on one of them. The command must select the GPUs itself.
   spare_gpus: []
+  # The further ranks of a server across hosts, which this node starts and stops with its own. Each
+  # is {node_id: ID, host: NAME, command: [...]}. Rank N gets HASTATE_RANKN_NAME as the variable NAME.
+  workers: []
+  # Make it such a worker. It needs tls and no instance, and runs the command that the head sends.
+  head:
+    # The node of rank 0.
+    node_id: ""
+    # The server's group, for messages.
+    group: ""
+    # The variables of this node that the rank gets only if the head sends them.
+    variables: []
 
 # The local model servers, at most one per group. For example:
 #

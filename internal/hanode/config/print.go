@@ -81,6 +81,10 @@ func withoutSecrets(o Options) (*yaml.Node, error) {
 		return []string{argv[0], redacted}
 	}
 	o.Child.Command = hideArguments(o.Child.Command)
+	o.Child.Workers = slices.Clone(o.Child.Workers)
+	for i, worker := range o.Child.Workers {
+		o.Child.Workers[i].Command = hideArguments(worker.Command)
+	}
 	for i := range o.Instances {
 		in := &o.Instances[i]
 		in.Promote = hideArguments(in.Promote)

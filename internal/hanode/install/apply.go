@@ -28,6 +28,7 @@ import (
 	"github.com/hastate/hastate/internal/hanode/config"
 	"github.com/hastate/hastate/internal/hanode/exit"
 	"github.com/hastate/hastate/internal/hanode/reloader"
+	"github.com/hastate/hastate/internal/process/child"
 	"github.com/hastate/hastate/internal/process/reload"
 )
 
@@ -352,6 +353,10 @@ func (a applier) await(ctx context.Context, unit Unit, ready bool) error {
 			return fmt.Errorf("hanode exited:%s", unit.journalSince(ctx, began))
 		case err != nil:
 			waitingFor = "the node: " + err.Error()
+		case starting && status.Server.Blocked != "":
+			// That host may be the next to be installed or resumed.
+			fmt.Fprintln(a.out, "warning: the model server has not started, and is", status.Server.Blocked)
+			return nil
 		case status.ServerFailure() != nil:
 			return status.ServerFailure()
 		case starting:
@@ -387,6 +392,9 @@ func (a applier) await(ctx context.Context, unit Unit, ready bool) error {
 func describeStarted(detail string) string {
 	if detail == instance.ReasonCold {
 		return "the node is up, and starts its model server when it is needed"
+	}
+	if detail == child.ReasonWorker {
+		return "the node is up, and runs its rank when the head says so"
 	}
 	return strings.TrimSuffix("the model server is up: "+detail, ": ")
 }

@@ -266,6 +266,9 @@ func (a applier) resumeServer(ctx context.Context, unit Unit, former time.Durati
 	if err := a.await(ctx, unit, true); err != nil || former == 0 {
 		return err
 	}
+	if status, _ := unit.status(ctx); status.Server != nil && status.Server.Blocked != "" {
+		return nil
+	}
 
 	res, err := unit.maintain(ctx, reloader.Maintenance{TimeCanary: true})
 	if err == nil && (res.Canary == 0 || isSlow(res.Canary, former)) {

@@ -82,7 +82,7 @@ func (in *installation) checkNeighbors(ctx context.Context, installed config.Opt
 			return fmt.Errorf("%s is in use by %s: %s", address, owner, in.advice.freePort)
 		}
 	}
-	if len(o.Child.Command) == 0 {
+	if len(o.Child.Command) == 0 || o.Child.IsWorker() {
 		return nil
 	}
 	address := config.AddressOf(o.Instances[0].Target)

@@ -89,7 +89,8 @@ func Reload(ctx context.Context, pid int, req Request) (res Response, err error)
 		if err = reload.Call(ctx, pid, Request{Startup: true}, &res); err == nil && res.ServerFailure() != nil {
 			err = fmt.Errorf("the node has reloaded, but %w", res.ServerFailure())
 		}
-		return err != nil || res.Pending == "" || !wasReady
+		blocked := res.Server != nil && res.Server.Blocked != ""
+		return err != nil || res.Pending == "" || !wasReady || blocked
 	})
 	res.Warnings = append(ofReload, res.Warnings...)
 	if ctx.Err() != nil {

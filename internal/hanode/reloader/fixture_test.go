@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/hastate/hastate/internal/process/child"
 	"github.com/hastate/hastate/internal/process/serverlog"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -53,5 +54,23 @@ func TestFixture_Handover(t *testing.T) {
 	}
 	if restarts := history.Uptime("chat", "n1").GetRestarts(); restarts != 1 {
 		t.Errorf("got %d restarts, want 1", restarts)
+	}
+}
+
+// The fixture has what a head and its worker add to their servers in a handover, since release 0.7.0.
+// An upgrade that lost a field would restart all ranks.
+func TestFixture_Ranks(t *testing.T) {
+	fixture, err := os.ReadFile("testdata/ranks.json")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var ranks []child.ReleasedRanks
+	if err := json.Unmarshal(fixture, &ranks); err != nil {
+		t.Fatal(err)
+	}
+	var want bytes.Buffer
+	got, err := json.Marshal(ranks)
+	if err != nil || json.Compact(&want, fixture) != nil || !bytes.Equal(got, want.Bytes()) {
+		t.Errorf("got %s and %v, want %s", got, err, &want)
 	}
 }

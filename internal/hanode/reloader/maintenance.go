@@ -64,7 +64,11 @@ func (r *Reloader) maintain(ctx context.Context, n *node.Node, step Maintenance)
 	case step.Drain > 0:
 		ctx, cancel := context.WithTimeout(ctx, step.Drain)
 		defer cancel()
-		undo, err := n.Drain(ctx)
+		vacate := n.Drain
+		if r.server != nil && r.server.IsWorker() {
+			vacate = r.server.Vacate
+		}
+		undo, err := vacate(ctx)
 		r.drain.replace(undo)
 		if err != nil {
 			res.Busy = err.Error()

@@ -31,7 +31,12 @@ func FixedVersion(o config.Options) string {
 	return o.Instances[0].Version
 }
 
-func groupOf(o config.Options) string { return cmp.Or(o.Instances[0].Group, hastate.DefaultGroup) }
+func groupOf(o config.Options) string {
+	if o.Child.IsWorker() {
+		return cmp.Or(o.Child.Head.Group, hastate.DefaultGroup)
+	}
+	return cmp.Or(o.Instances[0].Group, hastate.DefaultGroup)
+}
 
 func versionOf(model *pb.ModelRef) string { return model.GetName() + ":" + model.GetVersion() }
 
@@ -75,7 +80,7 @@ func relabelWarnings(o config.Options, next string) []string {
 // placeholders follows its group, so an install by hand does not change it.
 func (r *Reloader) versionProblems(n *node.Node) []problem.Problem {
 	o := r.options
-	if r.server == nil || !o.InFleet() || !child.TakesModel(o.Child.Command) {
+	if r.server == nil || o.Child.IsWorker() || !o.InFleet() || !child.TakesModel(o.Child.Command) {
 		return nil
 	}
 	group := groupOf(o)

@@ -30,6 +30,7 @@ type Pool struct {
 // Server is a model server and its load.
 type Server struct {
 	*pb.Instance
+	// Host has all hosts of a server across hosts, joined by plus signs.
 	Host string
 	// Name is its node's ID, without the host in front.
 	Name string
@@ -133,7 +134,7 @@ func NewPool(g *pb.Group, st *pb.StatusResponse) (p Pool) {
 			}
 			s := Server{
 				Instance: instances[id],
-				Host:     h.Name,
+				Host:     h.Name + workerHosts(st, id),
 				Name:     strings.TrimPrefix(id, h.Name+"-"),
 				Load:     loads[id],
 				Share:    "-",
@@ -150,7 +151,7 @@ func NewPool(g *pb.Group, st *pb.StatusResponse) (p Pool) {
 				s.GetState() == pb.InstanceState_INSTANCE_STATE_DOWN ||
 				s.GetState() == pb.InstanceState_INSTANCE_STATE_WARM
 			switch {
-			case !m.GetReachable() && isDrained(st, id):
+			case isStoppedByDrain(st, m, unusable):
 				s.Status = "drained"
 				s.Why = ""
 			case !m.GetReachable() && s.Load == nil:
@@ -172,10 +173,44 @@ func NewPool(g *pb.Group, st *pb.StatusResponse) (p Pool) {
 	return p
 }
 
+// isStoppedByDrain reports whether a member's server is down on purpose. The node of a server across
+// hosts keeps running while a worker's host is drained.
+func isStoppedByDrain(st *pb.StatusResponse, m *pb.Member, unusable bool) bool {
+	id := m.GetNodeId()
+	return isDrained(st, id) && (!m.GetReachable() || unusable && workersOf(st, id) != nil)
+}
+
+// isDrained reports whether a node, or a worker of its server, is on a drained host.
 func isDrained(st *pb.StatusResponse, node string) bool {
 	return slices.ContainsFunc(st.GetDrainedHosts(), func(h *pb.DrainedHost) bool {
-		return slices.Contains(h.GetNodeIds(), node)
+		return slices.ContainsFunc(h.GetNodeIds(), func(id string) bool {
+			return id == node || slices.Contains(workersOf(st, node), id)
+		})
 	})
+}
+
+// workersOf returns the node IDs of the further ranks of a node's server.
+func workersOf(st *pb.StatusResponse, node string) []string {
+	for _, uptime := range st.GetUptimes() {
+		if uptime.GetNodeId() == node {
+			return uptime.GetWorkerNodeIds()
+		}
+	}
+	return nil
+}
+
+// workerHosts returns the hosts of those ranks, each after a plus sign.
+func workerHosts(st *pb.StatusResponse, node string) (text string) {
+	for _, id := range workersOf(st, node) {
+		host := id // until it has joined
+		for _, m := range st.GetMembers() {
+			if m.GetNodeId() == id {
+				host, _, _ = net.SplitHostPort(m.GetAddress()) // addresses are validated when members join
+			}
+		}
+		text += "+" + host
+	}
+	return text
 }
 
 func instancesByNode(st *pb.StatusResponse, group string) map[string]*pb.Instance {

@@ -56,6 +56,10 @@ type Config struct {
 	// SpareGPUs makes it a spare: it starts or wakes only while it has the locks of these GPUs, and
 	// is not started again after a crash. Unless it is Cold, it gives them up by sleeping.
 	SpareGPUs []string
+	// Workers make it the head of a server across hosts. They start, fail and stop with it.
+	Workers []Worker
+	// Head makes it one of those workers.
+	Head Head
 	// HidesSleep is set if a new adapter could not tell that the server is asleep.
 	HidesSleep bool
 	// Crashes within Window are a crash loop: then the server is left alone for a Window.
@@ -113,6 +117,8 @@ type State struct {
 	killedAt time.Time
 	// killedFailing is set if this life was killed after it had failed. Its history calls that a crash.
 	killedFailing bool
+	// condemned is set if the node has ended this life as a crash.
+	condemned bool
 	// lastExit is why the previous process exited, for a watcher that has missed the phase Gone.
 	lastExit string
 }
@@ -181,6 +187,9 @@ type Child struct {
 	// since.
 	lastStart   time.Duration
 	startFailed bool
+	// head and worker are for the ranks of a server across hosts.
+	head   headState
+	worker workerState
 }
 
 // New checks the configuration; it starts nothing. The error matches hastate.ErrInvalid.
@@ -210,11 +219,11 @@ func New(cfg Config) (*Child, error) {
 				hastate.ErrInvalid, gpu)
 		}
 	}
-	if _, err := fill(cfg.Command, cfg.Model); err != nil {
-		return nil, fmt.Errorf("%w: %w", hastate.ErrInvalid, err)
-	}
 	if !TakesModel(cfg.Command) {
 		cfg.Model = nil
+	}
+	if err := cfg.checkModel(cfg.Model); err != nil && cfg.Head.NodeID == "" {
+		return nil, fmt.Errorf("%w: %w", hastate.ErrInvalid, err)
 	}
 	run, err := container.Parse(cfg.Command)
 	if err != nil {
@@ -240,6 +249,13 @@ func New(cfg Config) (*Child, error) {
 		endTurn:   func() {},
 	}
 	c.downSince = time.Now()
+	c.head.links = newLinks(cfg.Workers)
+	c.head.responded = make(chan struct{}, 1)
+	c.head.orderID = newOrderID()
+	c.worker.orderID = newOrderID()
+	for _, worker := range cfg.Workers {
+		c.history.Workers = append(c.history.Workers, worker.NodeID)
+	}
 	if len(cfg.SpareGPUs) > 0 {
 		c.gpus = &gpuLocks{names: cfg.SpareGPUs}
 		c.cfg.Mark += " on spare GPU " + strings.Join(cfg.SpareGPUs, ",")
@@ -300,12 +316,19 @@ func (c *Child) Run(ctx context.Context) error {
 			s.Reason = "the model server has not been started yet"
 		})
 	}
+	if c.IsWorker() {
+		c.work(ctx)
+		return nil
+	}
+	stopLeading := c.leadWorkers()
+	defer stopLeading()
 	rules := restarts{limit: c.cfg.Crashes, window: c.cfg.Window}
 	for ctx.Err() == nil {
 		how, ordered, started := c.live(ctx)
 		if !started {
 			break
 		}
+		c.stopWorkers()
 		if ordered {
 			c.log.Info("the model server was stopped", "reason", how.Reason)
 			continue
@@ -434,6 +457,7 @@ func (c *Child) crashed(life uint64, reason string) {
 	c.set(func(s *State) {
 		s.Phase = Ending
 		s.killedAt = time.Now()
+		s.condemned = true
 		s.Reason = reason
 	})
 	c.now.signal(syscall.SIGKILL)

@@ -43,13 +43,7 @@ func (c *Child) awaitResume(ctx context.Context) bool {
 			s.Phase = Gone
 			s.Model = c.model
 		})
-		changed := c.news
-		c.mu.Unlock()
-		select {
-		case <-changed:
-		case <-ctx.Done():
-		}
-		c.mu.Lock()
+		c.awaitNews(ctx)
 	}
 	return ctx.Err() == nil
 }

@@ -30,4 +30,8 @@
 //
 // A container is the exception. Its runtime ends it, on behalf of the keeper or else of the node,
 // and it is gone when the runtime lists no container with the node's label.
+//
+// A server across hosts has one rank on each. The node of rank 0, the head, starts and stops the
+// others, and treats the end of any rank as the end of its own (head.go). A worker only obeys
+// (worker.go).
 package child

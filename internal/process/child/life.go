@@ -63,6 +63,14 @@ func newLife(keeper *os.Process, command []string, orders, reports, output *os.F
 // begin starts a keeper, which starts the server. mu must be held.
 func (c *Child) begin() (*life, error) {
 	command, err := c.command()
+	path := c.path
+	var environ []string // nil is that of this process
+	if order := c.worker.due; order != nil {
+		c.worker.due = nil
+		command = order.GetCommand()
+		environ = c.rankEnviron(order)
+		path, err = exec.LookPath(command[0])
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -85,7 +93,8 @@ func (c *Child) begin() (*life, error) {
 	}
 	defer func() { _ = theirOutput.Close() }()
 	cmd := exec.Command("/proc/self/exe") //nolint:gosec // it is this program
-	cmd.Args = append([]string{keeperName, c.cfg.Mark, strconv.Itoa(priority.Original()), c.path}, command...)
+	cmd.Args = append([]string{keeperName, c.cfg.Mark, strconv.Itoa(priority.Original()), path}, command...)
+	cmd.Env = environ
 	cmd.ExtraFiles = c.gpus.passOn(theirOrders, theirReports)
 	// A Ctrl-C at the terminal is for the node.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
@@ -105,9 +114,8 @@ func (c *Child) begin() (*life, error) {
 // to be no start any more.
 func (c *Child) live(ctx context.Context) (how *EndedError, ordered, started bool) {
 	c.mu.Lock()
-	if l, s := c.now, c.state; l != nil { // from Adopt
-		c.mu.Unlock()
-		return c.supervise(ctx, l, s.Phase == Ending)
+	if c.now != nil {
+		return c.launch(ctx)
 	}
 	if c.gpus != nil && !c.gpus.isHeld() { // it has ended in its sleep
 		c.state.Suspended = true
@@ -119,19 +127,32 @@ func (c *Child) live(ctx context.Context) (how *EndedError, ordered, started boo
 			<-ctx.Done()
 			return nil, false, false
 		}
+		c.awaitWorkers(ctx)
 		c.awaitTurn(ctx)
 	}
 	defer c.endTurn()
+	return c.launch(ctx)
+}
+
+// launch starts the server unless Adopt has taken one over, and supervises it. mu must be held, and
+// is released.
+func (c *Child) launch(ctx context.Context) (how *EndedError, ordered, started bool) {
+	if l, s := c.now, c.state; l != nil {
+		c.mu.Unlock()
+		return c.supervise(ctx, l, s.Phase == Ending)
+	}
 	c.fresh = false
 	c.tail.reset()
 	l, err := c.begin()
 	if err != nil {
+		c.noteRankExit(err.Error())
 		c.mu.Unlock()
 		return &EndedError{Code: 127, Reason: err.Error()}, false, true
 	}
 	c.now = l
 	c.began = time.Now()
 	c.history.Started()
+	c.orderStart()
 	c.set(func(s *State) { *s = State{Phase: Running, Life: s.Life + 1, Model: c.model, lastExit: s.Reason} })
 	c.mu.Unlock()
 	return c.supervise(ctx, l, false)
@@ -192,6 +213,9 @@ func (c *Child) supervise(ctx context.Context, l *life, outdated bool) (how *End
 	if !ordered && ended.Phase == Ending {
 		how.Reason = ended.Reason // why it was ended, if it was
 	}
+	if !ordered {
+		c.noteRankExit(how.Reason)
+	}
 	if ended.killedFailing {
 		c.history.Crashed(ended.Reason, true)
 	} else if ordered {
@@ -238,6 +262,7 @@ func (c *Child) follow(l *life) (how *EndedError, released bool) {
 					s.Phase = Ending
 					s.killedAt = time.Now() // the keeper kills what is left
 					s.Reason = how.Reason
+					c.noteRankExit(how.Reason)
 				}
 			})
 		case "expired":

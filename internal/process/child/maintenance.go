@@ -3,6 +3,7 @@
 package child
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -25,7 +26,7 @@ func (c *Child) CheckRestart(ctx context.Context) error {
 	if !c.Works() {
 		return nil
 	}
-	if failure := c.cfg.Check.Now(ctx); failure != "" {
+	if failure := cmp.Or(c.cfg.Check.Now(ctx), c.workerCheckFailure()); failure != "" {
 		return fmt.Errorf("the model server keeps running, because it would not start again: %s", failure)
 	}
 	return nil

@@ -58,6 +58,16 @@ func fill(command []string, m *pb.ModelRef) ([]string, error) {
 	return filled, nil
 }
 
+// checkModel returns an error unless a model can be put into the commands of all ranks.
+func (cfg Config) checkModel(m *pb.ModelRef) error {
+	command := cfg.Command
+	for _, worker := range cfg.Workers {
+		command = slices.Concat(command, worker.Command)
+	}
+	_, err := fill(command, m)
+	return err
+}
+
 // same reports whether two references are to one version.
 func same(a, b *pb.ModelRef) bool {
 	return a.GetName() == b.GetName() && a.GetVersion() == b.GetVersion()
@@ -70,7 +80,7 @@ func (c *Child) Use(ctx context.Context, m *pb.ModelRef) error {
 	if !TakesModel(c.cfg.Command) {
 		return nil
 	}
-	if _, err := fill(c.cfg.Command, m); err != nil {
+	if err := c.cfg.checkModel(m); err != nil {
 		return err
 	}
 	c.mu.Lock()

@@ -27,6 +27,8 @@ type Released struct {
 	// SpareGPUs are those whose locks follow the pipes.
 	SpareGPUs []string
 	History   serverlog.History
+	// Ranks is nil for a server on one host.
+	Ranks *ReleasedRanks `json:",omitempty"`
 }
 
 // Release makes Run leave a running server alone, and never start another. The server lives for as
@@ -38,6 +40,7 @@ func (c *Child) Release() (*Released, []*os.File) {
 	l := c.now
 	s := c.state
 	lastStart := c.lastStart
+	ranks := c.releasedRanks()
 	c.mu.Unlock()
 	if l == nil || s.Phase != Running {
 		return nil, nil
@@ -59,6 +62,7 @@ func (c *Child) Release() (*Released, []*os.File) {
 		LastStart: lastStart,
 		SpareGPUs: c.cfg.SpareGPUs,
 		History:   c.history.History(),
+		Ranks:     ranks,
 	}, append([]*os.File{l.orders, l.reports, l.output}, c.gpus.handOver()...)
 }
 
@@ -84,8 +88,13 @@ func (c *Child) Adopt(r *Released, pipes []*os.File, keep bool) error {
 		command = without
 		c.flagDropped = true
 	}
+	sameRanks := c.adoptRanks(r.Ranks)
 	if !c.gpus.adopt(r.SpareGPUs, pipes[3:], c.cfg.Mark) {
 		reason = "restarting the model server: its spare GPUs have changed"
+	} else if !sameRanks {
+		reason = "restarting the model server: its ranks or their commands have changed"
+	} else if c.IsWorker() {
+		return nil // it runs what its head has sent
 	} else if c.gpus != nil && !c.gpus.isHeld() && c.cfg.HidesSleep {
 		reason = "restarting the model server: it would not show that it is asleep"
 	} else if !keep || !slices.Equal(command, r.Command) {

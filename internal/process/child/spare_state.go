@@ -44,8 +44,15 @@ func (a *attached) SpareMemory() (memory []byte, sameServer bool) {
 
 // StartDigest identifies the server's command, environment, GPUs and standby mode.
 func (c *Child) StartDigest() string {
+	if c.IsWorker() { // it runs what its head has sent
+		return "worker of " + c.cfg.Head.NodeID
+	}
+	command := c.cfg.Command
+	for _, worker := range c.cfg.Workers {
+		command = slices.Concat(command, []string{worker.NodeID}, worker.Command)
+	}
 	environ := slices.DeleteFunc(os.Environ(), notForServer.MatchString)
 	slices.Sort(environ)
-	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q %t", c.cfg.Command, environ, c.cfg.SpareGPUs, c.cfg.Cold))
+	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q %t", command, environ, c.cfg.SpareGPUs, c.cfg.Cold))
 	return hex.EncodeToString(sum[:])
 }

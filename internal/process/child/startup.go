@@ -23,6 +23,9 @@ const (
 	maxCause = 160
 )
 
+// ReasonWorker is the Detail of a worker.
+const ReasonWorker = "its head starts it"
+
 // Startup says how far the server has started. Different releases exchange it as JSON.
 type Startup struct {
 	// Up is set once the running server has answered that it runs, and for a stopped cold standby.
@@ -33,6 +36,8 @@ type Startup struct {
 	Failure string
 	// Output has the last lines of the run that failed, or else of the current one.
 	Output []string
+	// Blocked says which other host a server across hosts has been waiting for, or is empty.
+	Blocked string `json:",omitempty"`
 }
 
 // Startup reports on the start of the server.
@@ -42,6 +47,12 @@ func (c *Child) Startup() Startup {
 	s := c.startup
 	s.Up = c.state.Phase == Running && c.upLife == c.state.Life ||
 		c.state.Suspended && c.state.Phase == Gone && s.Failure == ""
+	if c.IsWorker() { // its head judges the start
+		return Startup{Up: true, Detail: ReasonWorker}
+	}
+	if since := c.head.waitingSince; !since.IsZero() && time.Since(since) > workerPatience {
+		s.Blocked = c.workerObstacle()
+	}
 	if s.Failure == "" {
 		s.Output = lastLines(c.tail.lines())
 	}
@@ -79,6 +90,7 @@ func (a *attached) Restart() (down, lastStart time.Duration, hopeful bool) {
 	return time.Since(c.downSince), c.lastStart, !c.startFailed &&
 		c.cfg.Check.Failure() == "" &&
 		!c.leaving &&
+		!c.missesWorker() &&
 		!c.state.Suspended &&
 		c.state.Phase != Failed
 }
@@ -110,8 +122,15 @@ func (c *Child) noteCrash(how *EndedError) {
 	if cause == "" && c.startFailed {
 		cause = errorIn(lastLines(lines))
 	}
-	if cause != "" && how.Code != 128+int(syscall.SIGKILL) {
+	// A rank of SGLang kills itself after an error.
+	if cause != "" && (how.Code != 128+int(syscall.SIGKILL) || c.isHead() && !c.state.condemned) {
 		how.Reason += " (" + input.Clean(cause, maxCause) + ")"
+	}
+	if worker := c.firstExit(); worker != nil {
+		how.Reason = worker.String() + ": " + worker.state.GetExit()
+		lines = worker.state.GetOutput()
+	} else if c.isHead() && !c.state.condemned {
+		how.Reason = "rank 0: " + how.Reason
 	}
 	c.history.Crashed(how.Reason, !c.startFailed)
 	if !c.state.adopted { // otherwise it says nothing about this process's configuration

@@ -54,6 +54,9 @@ type Event struct {
 
 // Log records a History. Its zero value is empty, and it is safe for concurrent use.
 type Log struct {
+	// Workers are the node IDs of the server's further ranks. They do not change.
+	Workers []string
+
 	mu        sync.Mutex
 	history   History
 	inService bool
@@ -184,7 +187,7 @@ func (l *Log) Problems(group, node string) []problem.Problem {
 func (l *Log) Uptime(group, nodeID string) *pb.ServerUptime {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	uptime := &pb.ServerUptime{Group: group, NodeId: nodeID}
+	uptime := &pb.ServerUptime{Group: group, NodeId: nodeID, WorkerNodeIds: l.Workers}
 	if !l.history.UpSince.IsZero() {
 		uptime.UptimeMs = max(1, clock.Millis(time.Since(l.history.UpSince)))
 	}

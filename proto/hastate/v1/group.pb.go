@@ -997,7 +997,9 @@ type ServerUptime struct {
 	// Its starts after the first. Unset if the node does not start it.
 	Restarts *uint32 `protobuf:"varint,4,opt,name=restarts,proto3,oneof" json:"restarts,omitempty"`
 	// Unset if it has had none.
-	LastEvent     *ServerEvent `protobuf:"bytes,5,opt,name=last_event,json=lastEvent,proto3" json:"last_event,omitempty"`
+	LastEvent *ServerEvent `protobuf:"bytes,5,opt,name=last_event,json=lastEvent,proto3" json:"last_event,omitempty"`
+	// The nodes of its further ranks, in order, if it runs across hosts.
+	WorkerNodeIds []string `protobuf:"bytes,6,rep,name=worker_node_ids,json=workerNodeIds,proto3" json:"worker_node_ids,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1063,6 +1065,13 @@ func (x *ServerUptime) GetRestarts() uint32 {
 func (x *ServerUptime) GetLastEvent() *ServerEvent {
 	if x != nil {
 		return x.LastEvent
+	}
+	return nil
+}
+
+func (x *ServerUptime) GetWorkerNodeIds() []string {
+	if x != nil {
+		return x.WorkerNodeIds
 	}
 	return nil
 }
@@ -3170,14 +3179,15 @@ const file_hastate_v1_group_proto_rawDesc = "" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x17\n" +
 	"\aunix_ms\x18\x03 \x01(\x03R\x06unixMs\x12\x14\n" +
 	"\x05state\x18\x04 \x01(\tR\x05state\x12\x16\n" +
-	"\x06reason\x18\x05 \x01(\tR\x06reason\"\xc0\x01\n" +
+	"\x06reason\x18\x05 \x01(\tR\x06reason\"\xe8\x01\n" +
 	"\fServerUptime\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x1b\n" +
 	"\tuptime_ms\x18\x03 \x01(\x04R\buptimeMs\x12\x1f\n" +
 	"\brestarts\x18\x04 \x01(\rH\x00R\brestarts\x88\x01\x01\x126\n" +
 	"\n" +
-	"last_event\x18\x05 \x01(\v2\x17.hastate.v1.ServerEventR\tlastEventB\v\n" +
+	"last_event\x18\x05 \x01(\v2\x17.hastate.v1.ServerEventR\tlastEvent\x12&\n" +
+	"\x0fworker_node_ids\x18\x06 \x03(\tR\rworkerNodeIdsB\v\n" +
 	"\t_restarts\"\xab\x01\n" +
 	"\vServerEvent\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x17\n" +

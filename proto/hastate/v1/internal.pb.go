@@ -3239,6 +3239,186 @@ func (x *ReportedProblem) GetFleetAdvice() string {
 	return ""
 }
 
+type OrderRankRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// It is unique. The same order is repeated until there is another.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The order takes effect only if this is the worker's order_id. Empty: it only asks for the state.
+	AfterId string `protobuf:"bytes,2,opt,name=after_id,json=afterId,proto3" json:"after_id,omitempty"`
+	// What to start. Empty: the order is to stop.
+	Command []string `protobuf:"bytes,3,rep,name=command,proto3" json:"command,omitempty"`
+	// The variables of the command, as NAME=VALUE.
+	Variables     []string `protobuf:"bytes,4,rep,name=variables,proto3" json:"variables,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OrderRankRequest) Reset() {
+	*x = OrderRankRequest{}
+	mi := &file_hastate_v1_internal_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OrderRankRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OrderRankRequest) ProtoMessage() {}
+
+func (x *OrderRankRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_internal_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OrderRankRequest.ProtoReflect.Descriptor instead.
+func (*OrderRankRequest) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *OrderRankRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *OrderRankRequest) GetAfterId() string {
+	if x != nil {
+		return x.AfterId
+	}
+	return ""
+}
+
+func (x *OrderRankRequest) GetCommand() []string {
+	if x != nil {
+		return x.Command
+	}
+	return nil
+}
+
+func (x *OrderRankRequest) GetVariables() []string {
+	if x != nil {
+		return x.Variables
+	}
+	return nil
+}
+
+type OrderRankResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The ID of the last order that took effect. A node that has restarted has a random one.
+	OrderId string `protobuf:"bytes,1,opt,name=order_id,json=orderId,proto3" json:"order_id,omitempty"`
+	// The rank runs, or is about to.
+	Running bool `protobuf:"varint,2,opt,name=running,proto3" json:"running,omitempty"`
+	// No process of the rank is left.
+	Gone bool `protobuf:"varint,3,opt,name=gone,proto3" json:"gone,omitempty"`
+	// The worker asks the head to move the requests elsewhere, and then to stop all ranks.
+	Leaving bool `protobuf:"varint,4,opt,name=leaving,proto3" json:"leaving,omitempty"`
+	// How the rank has exited by itself, for people; empty if it has not.
+	Exit string `protobuf:"bytes,5,opt,name=exit,proto3" json:"exit,omitempty"`
+	// How long ago that was.
+	ExitAgeUs int64 `protobuf:"varint,6,opt,name=exit_age_us,json=exitAgeUs,proto3" json:"exit_age_us,omitempty"`
+	// The last lines of a rank that has exited by itself.
+	Output []string `protobuf:"bytes,7,rep,name=output,proto3" json:"output,omitempty"`
+	// Why the rank would not start again; empty if its check passes.
+	CheckFailure  string `protobuf:"bytes,8,opt,name=check_failure,json=checkFailure,proto3" json:"check_failure,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OrderRankResponse) Reset() {
+	*x = OrderRankResponse{}
+	mi := &file_hastate_v1_internal_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OrderRankResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OrderRankResponse) ProtoMessage() {}
+
+func (x *OrderRankResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_internal_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OrderRankResponse.ProtoReflect.Descriptor instead.
+func (*OrderRankResponse) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *OrderRankResponse) GetOrderId() string {
+	if x != nil {
+		return x.OrderId
+	}
+	return ""
+}
+
+func (x *OrderRankResponse) GetRunning() bool {
+	if x != nil {
+		return x.Running
+	}
+	return false
+}
+
+func (x *OrderRankResponse) GetGone() bool {
+	if x != nil {
+		return x.Gone
+	}
+	return false
+}
+
+func (x *OrderRankResponse) GetLeaving() bool {
+	if x != nil {
+		return x.Leaving
+	}
+	return false
+}
+
+func (x *OrderRankResponse) GetExit() string {
+	if x != nil {
+		return x.Exit
+	}
+	return ""
+}
+
+func (x *OrderRankResponse) GetExitAgeUs() int64 {
+	if x != nil {
+		return x.ExitAgeUs
+	}
+	return 0
+}
+
+func (x *OrderRankResponse) GetOutput() []string {
+	if x != nil {
+		return x.Output
+	}
+	return nil
+}
+
+func (x *OrderRankResponse) GetCheckFailure() string {
+	if x != nil {
+		return x.CheckFailure
+	}
+	return ""
+}
+
 type ReportHealthRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The sender.
@@ -3255,7 +3435,7 @@ type ReportHealthRequest struct {
 
 func (x *ReportHealthRequest) Reset() {
 	*x = ReportHealthRequest{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[40]
+	mi := &file_hastate_v1_internal_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3267,7 +3447,7 @@ func (x *ReportHealthRequest) String() string {
 func (*ReportHealthRequest) ProtoMessage() {}
 
 func (x *ReportHealthRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[40]
+	mi := &file_hastate_v1_internal_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3280,7 +3460,7 @@ func (x *ReportHealthRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportHealthRequest.ProtoReflect.Descriptor instead.
 func (*ReportHealthRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{40}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ReportHealthRequest) GetNodeId() string {
@@ -3357,7 +3537,7 @@ type ReportHealthResponse struct {
 
 func (x *ReportHealthResponse) Reset() {
 	*x = ReportHealthResponse{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[41]
+	mi := &file_hastate_v1_internal_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3369,7 +3549,7 @@ func (x *ReportHealthResponse) String() string {
 func (*ReportHealthResponse) ProtoMessage() {}
 
 func (x *ReportHealthResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[41]
+	mi := &file_hastate_v1_internal_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3382,7 +3562,7 @@ func (x *ReportHealthResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportHealthResponse.ProtoReflect.Descriptor instead.
 func (*ReportHealthResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{41}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{43}
 }
 
 type ForwardRequest_Item struct {
@@ -3395,7 +3575,7 @@ type ForwardRequest_Item struct {
 
 func (x *ForwardRequest_Item) Reset() {
 	*x = ForwardRequest_Item{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[43]
+	mi := &file_hastate_v1_internal_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3407,7 +3587,7 @@ func (x *ForwardRequest_Item) String() string {
 func (*ForwardRequest_Item) ProtoMessage() {}
 
 func (x *ForwardRequest_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[43]
+	mi := &file_hastate_v1_internal_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3454,7 +3634,7 @@ type ForwardResponse_Item struct {
 
 func (x *ForwardResponse_Item) Reset() {
 	*x = ForwardResponse_Item{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[44]
+	mi := &file_hastate_v1_internal_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3466,7 +3646,7 @@ func (x *ForwardResponse_Item) String() string {
 func (*ForwardResponse_Item) ProtoMessage() {}
 
 func (x *ForwardResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[44]
+	mi := &file_hastate_v1_internal_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3816,7 +3996,21 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"c\n" +
 	"\x0fReportedProblem\x12-\n" +
 	"\aproblem\x18\x01 \x01(\v2\x13.hastate.v1.ProblemR\aproblem\x12!\n" +
-	"\ffleet_advice\x18\x02 \x01(\tR\vfleetAdvice\"\xaf\x01\n" +
+	"\ffleet_advice\x18\x02 \x01(\tR\vfleetAdvice\"u\n" +
+	"\x10OrderRankRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x19\n" +
+	"\bafter_id\x18\x02 \x01(\tR\aafterId\x12\x18\n" +
+	"\acommand\x18\x03 \x03(\tR\acommand\x12\x1c\n" +
+	"\tvariables\x18\x04 \x03(\tR\tvariables\"\xe7\x01\n" +
+	"\x11OrderRankResponse\x12\x19\n" +
+	"\border_id\x18\x01 \x01(\tR\aorderId\x12\x18\n" +
+	"\arunning\x18\x02 \x01(\bR\arunning\x12\x12\n" +
+	"\x04gone\x18\x03 \x01(\bR\x04gone\x12\x18\n" +
+	"\aleaving\x18\x04 \x01(\bR\aleaving\x12\x12\n" +
+	"\x04exit\x18\x05 \x01(\tR\x04exit\x12\x1e\n" +
+	"\vexit_age_us\x18\x06 \x01(\x03R\texitAgeUs\x12\x16\n" +
+	"\x06output\x18\a \x03(\tR\x06output\x12#\n" +
+	"\rcheck_failure\x18\b \x01(\tR\fcheckFailure\"\xaf\x01\n" +
 	"\x13ReportHealthRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12'\n" +
 	"\x0egate_reachable\x18\x02 \x01(\bH\x00R\rgateReachable\x12'\n" +
@@ -3851,7 +4045,9 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\aGranted\x12\x1a.hastate.v1.GrantedRequest\x1a\x1b.hastate.v1.GrantedResponse\x12<\n" +
 	"\x05Fence\x12\x18.hastate.v1.FenceRequest\x1a\x19.hastate.v1.FenceResponse\x12N\n" +
 	"\vCancelDrain\x12\x1e.hastate.v1.CancelDrainRequest\x1a\x1f.hastate.v1.CancelDrainResponse\x12?\n" +
-	"\x06Drains\x12\x19.hastate.v1.DrainsRequest\x1a\x1a.hastate.v1.DrainsResponse2f\n" +
+	"\x06Drains\x12\x19.hastate.v1.DrainsRequest\x1a\x1a.hastate.v1.DrainsResponse2W\n" +
+	"\vRankService\x12H\n" +
+	"\tOrderRank\x12\x1c.hastate.v1.OrderRankRequest\x1a\x1d.hastate.v1.OrderRankResponse2f\n" +
 	"\x11GateHealthService\x12Q\n" +
 	"\fReportHealth\x12\x1f.hastate.v1.ReportHealthRequest\x1a .hastate.v1.ReportHealthResponseB7Z5github.com/hastate/hastate/proto/hastate/v1;hastatev1b\x06proto3"
 
@@ -3868,7 +4064,7 @@ func file_hastate_v1_internal_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_internal_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_hastate_v1_internal_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
+var file_hastate_v1_internal_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
 var file_hastate_v1_internal_proto_goTypes = []any{
 	(RaftLogType)(0),                // 0: hastate.v1.RaftLogType
 	(*RaftHeader)(nil),              // 1: hastate.v1.RaftHeader
@@ -3911,31 +4107,33 @@ var file_hastate_v1_internal_proto_goTypes = []any{
 	(*DrainsRequest)(nil),           // 38: hastate.v1.DrainsRequest
 	(*DrainsResponse)(nil),          // 39: hastate.v1.DrainsResponse
 	(*ReportedProblem)(nil),         // 40: hastate.v1.ReportedProblem
-	(*ReportHealthRequest)(nil),     // 41: hastate.v1.ReportHealthRequest
-	(*ReportHealthResponse)(nil),    // 42: hastate.v1.ReportHealthResponse
-	nil,                             // 43: hastate.v1.HelloResponse.KnownEntry
-	(*ForwardRequest_Item)(nil),     // 44: hastate.v1.ForwardRequest.Item
-	(*ForwardResponse_Item)(nil),    // 45: hastate.v1.ForwardResponse.Item
-	nil,                             // 46: hastate.v1.DrainsResponse.CandidatesEntry
-	nil,                             // 47: hastate.v1.DrainsResponse.BackupsConfiguredEntry
-	nil,                             // 48: hastate.v1.DrainsResponse.ProblemStartsEntry
-	(InstanceState)(0),              // 49: hastate.v1.InstanceState
-	(*InstanceTags)(nil),            // 50: hastate.v1.InstanceTags
-	(*Spare)(nil),                   // 51: hastate.v1.Spare
-	(*Group)(nil),                   // 52: hastate.v1.Group
-	(*Drain)(nil),                   // 53: hastate.v1.Drain
-	(*Transition)(nil),              // 54: hastate.v1.Transition
-	(*GateTraffic)(nil),             // 55: hastate.v1.GateTraffic
-	(*Member)(nil),                  // 56: hastate.v1.Member
-	(*ResumeSupport)(nil),           // 57: hastate.v1.ResumeSupport
-	(*SpareMove)(nil),               // 58: hastate.v1.SpareMove
-	(*AppGateStatus)(nil),           // 59: hastate.v1.AppGateStatus
-	(*ServerUptime)(nil),            // 60: hastate.v1.ServerUptime
-	(*ServerEvent)(nil),             // 61: hastate.v1.ServerEvent
-	(*ClientCertificate)(nil),       // 62: hastate.v1.ClientCertificate
-	(*Problem)(nil),                 // 63: hastate.v1.Problem
-	(*Command)(nil),                 // 64: hastate.v1.Command
-	(*Result)(nil),                  // 65: hastate.v1.Result
+	(*OrderRankRequest)(nil),        // 41: hastate.v1.OrderRankRequest
+	(*OrderRankResponse)(nil),       // 42: hastate.v1.OrderRankResponse
+	(*ReportHealthRequest)(nil),     // 43: hastate.v1.ReportHealthRequest
+	(*ReportHealthResponse)(nil),    // 44: hastate.v1.ReportHealthResponse
+	nil,                             // 45: hastate.v1.HelloResponse.KnownEntry
+	(*ForwardRequest_Item)(nil),     // 46: hastate.v1.ForwardRequest.Item
+	(*ForwardResponse_Item)(nil),    // 47: hastate.v1.ForwardResponse.Item
+	nil,                             // 48: hastate.v1.DrainsResponse.CandidatesEntry
+	nil,                             // 49: hastate.v1.DrainsResponse.BackupsConfiguredEntry
+	nil,                             // 50: hastate.v1.DrainsResponse.ProblemStartsEntry
+	(InstanceState)(0),              // 51: hastate.v1.InstanceState
+	(*InstanceTags)(nil),            // 52: hastate.v1.InstanceTags
+	(*Spare)(nil),                   // 53: hastate.v1.Spare
+	(*Group)(nil),                   // 54: hastate.v1.Group
+	(*Drain)(nil),                   // 55: hastate.v1.Drain
+	(*Transition)(nil),              // 56: hastate.v1.Transition
+	(*GateTraffic)(nil),             // 57: hastate.v1.GateTraffic
+	(*Member)(nil),                  // 58: hastate.v1.Member
+	(*ResumeSupport)(nil),           // 59: hastate.v1.ResumeSupport
+	(*SpareMove)(nil),               // 60: hastate.v1.SpareMove
+	(*AppGateStatus)(nil),           // 61: hastate.v1.AppGateStatus
+	(*ServerUptime)(nil),            // 62: hastate.v1.ServerUptime
+	(*ServerEvent)(nil),             // 63: hastate.v1.ServerEvent
+	(*ClientCertificate)(nil),       // 64: hastate.v1.ClientCertificate
+	(*Problem)(nil),                 // 65: hastate.v1.Problem
+	(*Command)(nil),                 // 66: hastate.v1.Command
+	(*Result)(nil),                  // 67: hastate.v1.Result
 }
 var file_hastate_v1_internal_proto_depIdxs = []int32{
 	0,  // 0: hastate.v1.RaftLog.type:type_name -> hastate.v1.RaftLogType
@@ -3957,31 +4155,31 @@ var file_hastate_v1_internal_proto_depIdxs = []int32{
 	1,  // 16: hastate.v1.InstallSnapshotResponse.header:type_name -> hastate.v1.RaftHeader
 	20, // 17: hastate.v1.HelloRequest.gate:type_name -> hastate.v1.Gate
 	18, // 18: hastate.v1.Directory.entries:type_name -> hastate.v1.HelloRequest
-	43, // 19: hastate.v1.HelloResponse.known:type_name -> hastate.v1.HelloResponse.KnownEntry
+	45, // 19: hastate.v1.HelloResponse.known:type_name -> hastate.v1.HelloResponse.KnownEntry
 	19, // 20: hastate.v1.HelloResponse.directory:type_name -> hastate.v1.Directory
-	44, // 21: hastate.v1.ForwardRequest.items:type_name -> hastate.v1.ForwardRequest.Item
-	45, // 22: hastate.v1.ForwardResponse.items:type_name -> hastate.v1.ForwardResponse.Item
-	49, // 23: hastate.v1.CanvassResponse.state:type_name -> hastate.v1.InstanceState
-	50, // 24: hastate.v1.CanvassResponse.tags:type_name -> hastate.v1.InstanceTags
-	51, // 25: hastate.v1.CanvassResponse.spare:type_name -> hastate.v1.Spare
-	52, // 26: hastate.v1.GrantedRequest.group:type_name -> hastate.v1.Group
-	53, // 27: hastate.v1.DrainsResponse.drains:type_name -> hastate.v1.Drain
-	54, // 28: hastate.v1.DrainsResponse.cancelled:type_name -> hastate.v1.Transition
-	46, // 29: hastate.v1.DrainsResponse.candidates:type_name -> hastate.v1.DrainsResponse.CandidatesEntry
-	47, // 30: hastate.v1.DrainsResponse.backups_configured:type_name -> hastate.v1.DrainsResponse.BackupsConfiguredEntry
-	55, // 31: hastate.v1.DrainsResponse.traffic:type_name -> hastate.v1.GateTraffic
-	56, // 32: hastate.v1.DrainsResponse.members:type_name -> hastate.v1.Member
-	57, // 33: hastate.v1.DrainsResponse.resume_support:type_name -> hastate.v1.ResumeSupport
-	58, // 34: hastate.v1.DrainsResponse.spare_moves:type_name -> hastate.v1.SpareMove
-	59, // 35: hastate.v1.DrainsResponse.app_gates:type_name -> hastate.v1.AppGateStatus
-	60, // 36: hastate.v1.DrainsResponse.uptimes:type_name -> hastate.v1.ServerUptime
-	61, // 37: hastate.v1.DrainsResponse.server_events:type_name -> hastate.v1.ServerEvent
-	48, // 38: hastate.v1.DrainsResponse.problem_starts:type_name -> hastate.v1.DrainsResponse.ProblemStartsEntry
+	46, // 21: hastate.v1.ForwardRequest.items:type_name -> hastate.v1.ForwardRequest.Item
+	47, // 22: hastate.v1.ForwardResponse.items:type_name -> hastate.v1.ForwardResponse.Item
+	51, // 23: hastate.v1.CanvassResponse.state:type_name -> hastate.v1.InstanceState
+	52, // 24: hastate.v1.CanvassResponse.tags:type_name -> hastate.v1.InstanceTags
+	53, // 25: hastate.v1.CanvassResponse.spare:type_name -> hastate.v1.Spare
+	54, // 26: hastate.v1.GrantedRequest.group:type_name -> hastate.v1.Group
+	55, // 27: hastate.v1.DrainsResponse.drains:type_name -> hastate.v1.Drain
+	56, // 28: hastate.v1.DrainsResponse.cancelled:type_name -> hastate.v1.Transition
+	48, // 29: hastate.v1.DrainsResponse.candidates:type_name -> hastate.v1.DrainsResponse.CandidatesEntry
+	49, // 30: hastate.v1.DrainsResponse.backups_configured:type_name -> hastate.v1.DrainsResponse.BackupsConfiguredEntry
+	57, // 31: hastate.v1.DrainsResponse.traffic:type_name -> hastate.v1.GateTraffic
+	58, // 32: hastate.v1.DrainsResponse.members:type_name -> hastate.v1.Member
+	59, // 33: hastate.v1.DrainsResponse.resume_support:type_name -> hastate.v1.ResumeSupport
+	60, // 34: hastate.v1.DrainsResponse.spare_moves:type_name -> hastate.v1.SpareMove
+	61, // 35: hastate.v1.DrainsResponse.app_gates:type_name -> hastate.v1.AppGateStatus
+	62, // 36: hastate.v1.DrainsResponse.uptimes:type_name -> hastate.v1.ServerUptime
+	63, // 37: hastate.v1.DrainsResponse.server_events:type_name -> hastate.v1.ServerEvent
+	50, // 38: hastate.v1.DrainsResponse.problem_starts:type_name -> hastate.v1.DrainsResponse.ProblemStartsEntry
 	40, // 39: hastate.v1.DrainsResponse.reported_problems:type_name -> hastate.v1.ReportedProblem
-	62, // 40: hastate.v1.DrainsResponse.client_certificates:type_name -> hastate.v1.ClientCertificate
-	63, // 41: hastate.v1.ReportedProblem.problem:type_name -> hastate.v1.Problem
-	64, // 42: hastate.v1.ForwardRequest.Item.command:type_name -> hastate.v1.Command
-	65, // 43: hastate.v1.ForwardResponse.Item.result:type_name -> hastate.v1.Result
+	64, // 40: hastate.v1.DrainsResponse.client_certificates:type_name -> hastate.v1.ClientCertificate
+	65, // 41: hastate.v1.ReportedProblem.problem:type_name -> hastate.v1.Problem
+	66, // 42: hastate.v1.ForwardRequest.Item.command:type_name -> hastate.v1.Command
+	67, // 43: hastate.v1.ForwardResponse.Item.result:type_name -> hastate.v1.Result
 	29, // 44: hastate.v1.DrainsResponse.CandidatesEntry.value:type_name -> hastate.v1.CanvassResponse
 	5,  // 45: hastate.v1.RaftService.Heartbeat:input_type -> hastate.v1.HeartbeatRequest
 	3,  // 46: hastate.v1.RaftService.AppendEntries:input_type -> hastate.v1.AppendEntriesRequest
@@ -4000,27 +4198,29 @@ var file_hastate_v1_internal_proto_depIdxs = []int32{
 	34, // 59: hastate.v1.PeerService.Fence:input_type -> hastate.v1.FenceRequest
 	36, // 60: hastate.v1.PeerService.CancelDrain:input_type -> hastate.v1.CancelDrainRequest
 	38, // 61: hastate.v1.PeerService.Drains:input_type -> hastate.v1.DrainsRequest
-	41, // 62: hastate.v1.GateHealthService.ReportHealth:input_type -> hastate.v1.ReportHealthRequest
-	6,  // 63: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
-	4,  // 64: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
-	8,  // 65: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
-	10, // 66: hastate.v1.RaftService.RequestVote:output_type -> hastate.v1.RequestVoteResponse
-	12, // 67: hastate.v1.RaftService.RequestPreVote:output_type -> hastate.v1.RequestPreVoteResponse
-	14, // 68: hastate.v1.RaftService.TimeoutNow:output_type -> hastate.v1.TimeoutNowResponse
-	17, // 69: hastate.v1.RaftService.InstallSnapshot:output_type -> hastate.v1.InstallSnapshotResponse
-	21, // 70: hastate.v1.PeerService.Hello:output_type -> hastate.v1.HelloResponse
-	23, // 71: hastate.v1.PeerService.Join:output_type -> hastate.v1.JoinResponse
-	25, // 72: hastate.v1.PeerService.Forward:output_type -> hastate.v1.ForwardResponse
-	27, // 73: hastate.v1.PeerService.ReadIndex:output_type -> hastate.v1.ReadIndexResponse
-	29, // 74: hastate.v1.PeerService.Canvass:output_type -> hastate.v1.CanvassResponse
-	31, // 75: hastate.v1.PeerService.Nominate:output_type -> hastate.v1.NominateResponse
-	33, // 76: hastate.v1.PeerService.Granted:output_type -> hastate.v1.GrantedResponse
-	35, // 77: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
-	37, // 78: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
-	39, // 79: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
-	42, // 80: hastate.v1.GateHealthService.ReportHealth:output_type -> hastate.v1.ReportHealthResponse
-	63, // [63:81] is the sub-list for method output_type
-	45, // [45:63] is the sub-list for method input_type
+	41, // 62: hastate.v1.RankService.OrderRank:input_type -> hastate.v1.OrderRankRequest
+	43, // 63: hastate.v1.GateHealthService.ReportHealth:input_type -> hastate.v1.ReportHealthRequest
+	6,  // 64: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
+	4,  // 65: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
+	8,  // 66: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
+	10, // 67: hastate.v1.RaftService.RequestVote:output_type -> hastate.v1.RequestVoteResponse
+	12, // 68: hastate.v1.RaftService.RequestPreVote:output_type -> hastate.v1.RequestPreVoteResponse
+	14, // 69: hastate.v1.RaftService.TimeoutNow:output_type -> hastate.v1.TimeoutNowResponse
+	17, // 70: hastate.v1.RaftService.InstallSnapshot:output_type -> hastate.v1.InstallSnapshotResponse
+	21, // 71: hastate.v1.PeerService.Hello:output_type -> hastate.v1.HelloResponse
+	23, // 72: hastate.v1.PeerService.Join:output_type -> hastate.v1.JoinResponse
+	25, // 73: hastate.v1.PeerService.Forward:output_type -> hastate.v1.ForwardResponse
+	27, // 74: hastate.v1.PeerService.ReadIndex:output_type -> hastate.v1.ReadIndexResponse
+	29, // 75: hastate.v1.PeerService.Canvass:output_type -> hastate.v1.CanvassResponse
+	31, // 76: hastate.v1.PeerService.Nominate:output_type -> hastate.v1.NominateResponse
+	33, // 77: hastate.v1.PeerService.Granted:output_type -> hastate.v1.GrantedResponse
+	35, // 78: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
+	37, // 79: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
+	39, // 80: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
+	42, // 81: hastate.v1.RankService.OrderRank:output_type -> hastate.v1.OrderRankResponse
+	44, // 82: hastate.v1.GateHealthService.ReportHealth:output_type -> hastate.v1.ReportHealthResponse
+	64, // [64:83] is the sub-list for method output_type
+	45, // [45:64] is the sub-list for method input_type
 	45, // [45:45] is the sub-list for extension type_name
 	45, // [45:45] is the sub-list for extension extendee
 	0,  // [0:45] is the sub-list for field type_name
@@ -4041,7 +4241,7 @@ func file_hastate_v1_internal_proto_init() {
 	}
 	file_hastate_v1_internal_proto_msgTypes[27].OneofWrappers = []any{}
 	file_hastate_v1_internal_proto_msgTypes[28].OneofWrappers = []any{}
-	file_hastate_v1_internal_proto_msgTypes[40].OneofWrappers = []any{
+	file_hastate_v1_internal_proto_msgTypes[42].OneofWrappers = []any{
 		(*ReportHealthRequest_GateReachable)(nil),
 		(*ReportHealthRequest_ImpairedGroup)(nil),
 		(*ReportHealthRequest_QueuedGroup)(nil),
@@ -4052,9 +4252,9 @@ func file_hastate_v1_internal_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_internal_proto_rawDesc), len(file_hastate_v1_internal_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   48,
+			NumMessages:   50,
 			NumExtensions: 0,
-			NumServices:   3,
+			NumServices:   4,
 		},
 		GoTypes:           file_hastate_v1_internal_proto_goTypes,
 		DependencyIndexes: file_hastate_v1_internal_proto_depIdxs,

@@ -822,6 +822,114 @@ var PeerService_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
+	RankService_OrderRank_FullMethodName = "/hastate.v1.RankService/OrderRank"
+)
+
+// RankServiceClient is the client API for RankService service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// RankService is for nodes only. The head of a model server across hosts calls it at each worker.
+type RankServiceClient interface {
+	// OrderRank starts or stops the worker's rank, and returns its state without waiting for the result.
+	OrderRank(ctx context.Context, in *OrderRankRequest, opts ...grpc.CallOption) (*OrderRankResponse, error)
+}
+
+type rankServiceClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewRankServiceClient(cc grpc.ClientConnInterface) RankServiceClient {
+	return &rankServiceClient{cc}
+}
+
+func (c *rankServiceClient) OrderRank(ctx context.Context, in *OrderRankRequest, opts ...grpc.CallOption) (*OrderRankResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(OrderRankResponse)
+	err := c.cc.Invoke(ctx, RankService_OrderRank_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// RankServiceServer is the server API for RankService service.
+// All implementations must embed UnimplementedRankServiceServer
+// for forward compatibility.
+//
+// RankService is for nodes only. The head of a model server across hosts calls it at each worker.
+type RankServiceServer interface {
+	// OrderRank starts or stops the worker's rank, and returns its state without waiting for the result.
+	OrderRank(context.Context, *OrderRankRequest) (*OrderRankResponse, error)
+	mustEmbedUnimplementedRankServiceServer()
+}
+
+// UnimplementedRankServiceServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedRankServiceServer struct{}
+
+func (UnimplementedRankServiceServer) OrderRank(context.Context, *OrderRankRequest) (*OrderRankResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method OrderRank not implemented")
+}
+func (UnimplementedRankServiceServer) mustEmbedUnimplementedRankServiceServer() {}
+func (UnimplementedRankServiceServer) testEmbeddedByValue()                     {}
+
+// UnsafeRankServiceServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to RankServiceServer will
+// result in compilation errors.
+type UnsafeRankServiceServer interface {
+	mustEmbedUnimplementedRankServiceServer()
+}
+
+func RegisterRankServiceServer(s grpc.ServiceRegistrar, srv RankServiceServer) {
+	// If the following call panics, it indicates UnimplementedRankServiceServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&RankService_ServiceDesc, srv)
+}
+
+func _RankService_OrderRank_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(OrderRankRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(RankServiceServer).OrderRank(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: RankService_OrderRank_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(RankServiceServer).OrderRank(ctx, req.(*OrderRankRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// RankService_ServiceDesc is the grpc.ServiceDesc for RankService service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var RankService_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "hastate.v1.RankService",
+	HandlerType: (*RankServiceServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "OrderRank",
+			Handler:    _RankService_OrderRank_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "hastate/v1/internal.proto",
+}
+
+const (
 	GateHealthService_ReportHealth_FullMethodName = "/hastate.v1.GateHealthService/ReportHealth"
 )
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import torch
 from tokenizers import Tokenizer
+from vllm import distributed
 from vllm.v1.core.sched import scheduler
 from vllm.v1.core.single_type_kv_cache_manager import FullAttentionManager
 from vllm.v1.kv_cache_interface import AttentionSpec
@@ -43,6 +44,15 @@ def sample(script: Script, mask: Any) -> int:
 
 
 class Worker(WorkerBase):
+    def init_device(self) -> None:
+        parallel = self.parallel_config
+        if parallel.world_size > 1:
+            self.device = torch.device("cpu")
+            distributed.init_distributed_environment(
+                parallel.world_size, self.rank, self.distributed_init_method, self.local_rank, "gloo"
+            )
+            distributed.ensure_model_parallel_initialized(parallel.tensor_parallel_size, 1)
+
     def load_model(self, **_: Any) -> None:
         self.tokenizer = Tokenizer.from_file(os.path.join(self.model_config.tokenizer, "tokenizer.json"))
 
@@ -63,6 +73,8 @@ class Worker(WorkerBase):
         return ("generate",)
 
     def execute_model(self, step: Any) -> Any:
+        if self.parallel_config.world_size > 1:  # as with a real model, each step needs every rank
+            torch.distributed.all_reduce(torch.ones(1))
         time.sleep(STEP_SECONDS if step.num_scheduled_tokens else 5 * STEP_SECONDS)
         for request in step.finished_req_ids:
             scripts.pop(request, None)
@@ -86,5 +98,5 @@ class Worker(WorkerBase):
     def do_nothing(self, *args: Any, **kwargs: Any) -> None:
         pass
 
-    init_device = initialize_from_config = sleep = wake_up = do_nothing
+    initialize_from_config = sleep = wake_up = do_nothing
     reset_encoder_cache = probe_forward = execute_dummy_batch = do_nothing

@@ -206,18 +206,20 @@ class SpareMove(_message.Message):
     def __init__(self, group: _Optional[str] = ..., node_id: _Optional[str] = ..., unix_ms: _Optional[int] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class ServerUptime(_message.Message):
-    __slots__ = ("group", "node_id", "uptime_ms", "restarts", "last_event")
+    __slots__ = ("group", "node_id", "uptime_ms", "restarts", "last_event", "worker_node_ids")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     UPTIME_MS_FIELD_NUMBER: _ClassVar[int]
     RESTARTS_FIELD_NUMBER: _ClassVar[int]
     LAST_EVENT_FIELD_NUMBER: _ClassVar[int]
+    WORKER_NODE_IDS_FIELD_NUMBER: _ClassVar[int]
     group: str
     node_id: str
     uptime_ms: int
     restarts: int
     last_event: ServerEvent
-    def __init__(self, group: _Optional[str] = ..., node_id: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., restarts: _Optional[int] = ..., last_event: _Optional[_Union[ServerEvent, _Mapping]] = ...) -> None: ...
+    worker_node_ids: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, group: _Optional[str] = ..., node_id: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., restarts: _Optional[int] = ..., last_event: _Optional[_Union[ServerEvent, _Mapping]] = ..., worker_node_ids: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ServerEvent(_message.Message):
     __slots__ = ("group", "node_id", "unix_ms", "kind", "reason", "returned_unix_ms")

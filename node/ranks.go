@@ -1,0 +1,46 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package node
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/process/ranklink"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/transport"
+)
+
+// rankServer passes orders to this node's rank of a server across hosts.
+type rankServer struct {
+	pb.UnimplementedRankServiceServer
+	// rank is nil in most nodes. It is set before the node serves.
+	rank ranklink.Rank
+}
+
+func (s *rankServer) OrderRank(ctx context.Context, order *pb.OrderRankRequest) (*pb.OrderRankResponse, error) {
+	if s.rank == nil {
+		return nil, fmt.Errorf("%w: this node is not configured as a worker", hastate.ErrPrecondition)
+	}
+	return s.rank.Obey(string(transport.Sender(ctx)), order)
+}
+
+// connectRank links the node with the rank in ctx, if there is one.
+func (n *Node) connectRank(ctx context.Context) {
+	n.ranks.rank = ranklink.FromContext(ctx)
+	if n.ranks.rank != nil {
+		n.ranks.rank.Connect(ranklink.Node{Order: n.orderRank, Drain: n.Drain})
+	}
+}
+
+func (n *Node) orderRank(ctx context.Context, id string, order *pb.OrderRankRequest) (*pb.OrderRankResponse, error) {
+	conn, err := n.transport.Conn(raft.ServerID(id))
+	if err != nil {
+		return nil, err
+	}
+	state, err := pb.NewRankServiceClient(conn).OrderRank(ctx, order)
+	return state, hastate.FromStatus(err)
+}
