@@ -27,7 +27,14 @@ func singleHostWarnings(st *pb.StatusResponse) (lines []string) {
 		for _, in := range instancesOf(g.GetName(), st.GetInstances()) {
 			hosts = append(hosts, hostOf[in.GetNodeId()])
 		}
-		if len(slices.Compact(hosts)) == 1 {
+		isAcross := func(u *pb.ServerUptime) bool { return u.GetGroup() == g.GetName() && len(u.GetWorkerNodeIds()) > 0 }
+		if len(hosts) == 1 && slices.ContainsFunc(st.GetUptimes(), isAcross) {
+			lines = append(lines, fmt.Sprintf(
+				"group %s has one server, and is down if any of its hosts is lost: %s",
+				g.GetName(),
+				adviceIn(st, "add a server on other hosts", "add a list of hosts to across in fleet.yaml"),
+			))
+		} else if len(slices.Compact(hosts)) == 1 {
 			lines = append(lines, fmt.Sprintf(
 				"group %s runs only on host %s, and is down if that host is lost: %s", g.GetName(), hosts[0],
 				adviceIn(st, "add a server on another host", "add a host to the model in fleet.yaml"),

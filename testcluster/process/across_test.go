@@ -155,7 +155,7 @@ func (f *rankFleet) hactl(args ...string) string {
 func (f *rankFleet) awaitStatus(want ...string) {
 	f.t.Helper()
 	eventually(f.t, "the status", func() error {
-		text := f.hactl("status", "-o", "wide")
+		text := f.hactl("status", "-o", "wide") + f.hactl("history", "big", "-o", "wide")
 		flat := strings.Join(strings.Fields(text), " ")
 		if slices.ContainsFunc(want, func(part string) bool { return !strings.Contains(flat, part) }) {
 			return fmt.Errorf("want %q in\n%s", want, text)
@@ -204,8 +204,9 @@ func (f *rankFleet) expectSameRanks(want [2]int, length time.Duration) {
 
 // The workers are started again after any crash, unlike in gpustack#4538.
 func TestAcross_RanksRestartTogether(t *testing.T) {
+	t.Parallel()
 	f := startRankFleet(t)
-	f.awaitStatus(f.at[0] + "+" + f.at[1])
+	f.awaitStatus(f.at[0]+"+"+f.at[1], "is down if any of its hosts is lost")
 	for round, rank := range []int{1, 0} {
 		before := f.pids()
 		hit(t, before[rank], syscall.SIGKILL)
@@ -225,6 +226,7 @@ func TestAcross_RanksRestartTogether(t *testing.T) {
 
 // The other ranks do not wait forever, unlike in sglang#20287.
 func TestAcross_RankDiesWhileLoading(t *testing.T) {
+	t.Parallel()
 	f := newRankFleet(t)
 	f.setFile("broken-1", true)
 	f.startNode(0)
@@ -236,13 +238,14 @@ func TestAcross_RankDiesWhileLoading(t *testing.T) {
 
 // A worker that was replaced between two of the head's calls is noticed, unlike in lws#998.
 func TestAcross_WorkerIsReplacedQuickly(t *testing.T) {
+	t.Parallel()
 	f := startRankFleet(t)
 	before := f.pids()
 	send(t, f.nodes[0], syscall.SIGSTOP)
 	kill(t, f.nodes[1])
 	f.startNode(1)
 	eventually(t, "the worker's node", func() error {
-		if !strings.Contains(f.nodes[1].Tail(), "is up") {
+		if !strings.Contains(f.nodes[1].Tail(), "is up") || f.pids()[1] == before[1] {
 			return errors.New(f.nodes[1].Tail())
 		}
 		return nil
@@ -257,6 +260,7 @@ func TestAcross_WorkerIsReplacedQuickly(t *testing.T) {
 
 // No head starts beside an old worker, whose exit could end it as in lws#804.
 func TestAcross_OldWorkerEndsFirst(t *testing.T) {
+	t.Parallel()
 	f := startRankFleet(t)
 	before := f.pids()
 	send(t, f.nodes[1], syscall.SIGSTOP)
@@ -273,6 +277,7 @@ func TestAcross_OldWorkerEndsFirst(t *testing.T) {
 
 // A worker that comes back does not join a head that is about to restart, unlike in dspark#38.
 func TestAcross_WorkerWaitsForANewHead(t *testing.T) {
+	t.Parallel()
 	f := newRankFleet(t)
 	f.startNode(1)
 	f.expectSameRanks([2]int{}, time.Second)
@@ -306,6 +311,7 @@ func TestAcross_WorkerWaitsForANewHead(t *testing.T) {
 
 // A change restarts the server once, unlike in lws#291.
 func TestAcross_ChangeRestartsOnce(t *testing.T) {
+	t.Parallel()
 	f := startRankFleet(t)
 	before := f.pids()
 	f.edit(`SETTING: first, OLD: "1"`, "SETTING: second", f.weights, f.weights+"/next")
@@ -323,6 +329,7 @@ func TestAcross_ChangeRestartsOnce(t *testing.T) {
 }
 
 func TestAcross_DoesNoHarm(t *testing.T) {
+	t.Parallel()
 	f := startRankFleet(t)
 	before := f.pids()
 	load := streamGate{client: f.client, url: "https://" + f.at[2] + ":8443", key: f.key}.stream(t, "big", 2, 50)
@@ -343,6 +350,7 @@ func TestAcross_DoesNoHarm(t *testing.T) {
 }
 
 func TestAcross_StopLeavesNoRank(t *testing.T) {
+	t.Parallel()
 	f := startRankFleet(t)
 	for _, rank := range []int{1, 0} {
 		if err := f.nodes[rank].Stop(patience); err != nil {

@@ -47,21 +47,23 @@ func TestRanksOnHosts_Servers(t *testing.T) {
 				"PrivateDevices=no", "DevicePolicy=auto", "LimitMEMLOCK=infinity", "AF_NETLINK")
 
 			launcher := "pgrep -P $(pgrep -f '^hanode: guards')"
+			engine := "pgrep -f " + server.engine
 			for _, fault := range []struct {
-				name            string
-				host            int
-				script, history string
-				noticedWithin   time.Duration
+				name                     string
+				host                     int
+				signal, victims, history string
+				noticedWithin            time.Duration
 			}{
-				{"kill the worker", 2, "kill -KILL $(" + launcher + ")", "rank 1 on 10.0.0.2: killed", 2 * time.Second},
-				{"kill the worker's engine", 2, "kill -KILL $(pgrep -f " + server.engine + ")", "rank ", startTimeout},
-				{"kill the head", 1, "kill -KILL $(" + launcher + ")", "rank 0: killed", 2 * time.Second},
-				{"stop the worker", 2, "kill -STOP $(" + launcher + ") $(pgrep -f " + server.engine + ")", "", startTimeout},
+				{"kill the worker", 2, "KILL", launcher, "rank 1 on 10.0.0.2: killed", 2 * time.Second},
+				{"kill the worker's engine", 2, "KILL", engine, "rank ", startTimeout},
+				{"kill the head", 1, "KILL", launcher, "rank 0: killed", 2 * time.Second},
+				{"stop the worker", 2, "STOP", launcher + "; " + engine, "", startTimeout},
 			} {
-				before := []string{s.on(1, "pgrep -f "+server.engine), s.on(2, "pgrep -f "+server.engine)}
-				headLauncher := s.on(1, launcher)
-				began := s.on(fault.host, fault.script+"; date +%s%N")
-				ended := s.on(1, "while [ -e /proc/"+headLauncher+" ]; do sleep 0.02; done; date +%s%N")
+				before := []string{s.on(1, engine), s.on(2, engine)}
+				s.on(1, "rm -f /run/ended; systemd-run -q sh -c \"while [ -e /proc/$("+launcher+") ]; "+
+					"do sleep 0.02; done; date +%s%N >/run/ended\"")
+				began := s.on(fault.host, "pids=$("+fault.victims+"); date +%s%N; kill -"+fault.signal+" $pids")
+				ended := s.on(1, "until [ -s /run/ended ]; do sleep 0.2; done; cat /run/ended")
 				noticed := timeOf(t, ended).Sub(timeOf(t, began))
 				s.await(operatorHost, realCompletion, `"completion_tokens":5`)
 				t.Logf("%s: the head was gone after %v, and served again after %v: %s", fault.name,
@@ -72,7 +74,7 @@ func TestRanksOnHosts_Servers(t *testing.T) {
 				}
 				s.expect(operatorHost, "hactl history big -o wide | grep -m1 crashed", 0, fault.history)
 				for i, old := range before {
-					if now := s.on(i+1, "pgrep -f "+server.engine); now == old || strings.Contains(now, "\n") {
+					if now := s.on(i+1, engine); now == old || strings.Contains(now, "\n") {
 						t.Errorf("%s: host %d had the engine %s, and has %q", fault.name, i+1, old, now)
 					}
 				}

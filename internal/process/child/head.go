@@ -170,6 +170,11 @@ func (c *Child) sendOrder(ctx context.Context, l *link) *pb.OrderRankResponse {
 		l.state = state
 		l.exitedAt = answered.Add(-time.Duration(state.GetExitAgeUs()) * time.Microsecond)
 	}
+	// Only now can an order to stop name the worker's last one.
+	isNews := state.GetOrderId() != order.GetId() && state.GetOrderId() != order.GetAfterId()
+	if err == nil && isNews && !c.head.started {
+		retry.Wake(l.wake)
+	}
 	retry.Wake(c.head.responded)
 	return state
 }

@@ -50,7 +50,7 @@ func (c *Child) Startup() Startup {
 	if c.IsWorker() { // its head judges the start
 		return Startup{Up: true, Detail: ReasonWorker}
 	}
-	if since := c.head.waitingSince; !since.IsZero() && time.Since(since) > workerPatience {
+	if since := c.head.waitingSince; !since.IsZero() && time.Since(since) > workerPatience && c.missesWorker() {
 		s.Blocked = c.workerObstacle()
 	}
 	if s.Failure == "" {
