@@ -118,6 +118,7 @@ func lead(ctx context.Context, rendezvous, weights string) error {
 	if err != nil {
 		return err
 	}
+	cfg.Control = "" // a free port
 	server := engine.New(cfg)
 	err = server.Start()
 	for ; err == nil; err = retry.Sleep(ctx, beat) {
