@@ -262,8 +262,9 @@ ROUTERS ?= $(TOOLS)/routers
 $(ROUTERS)/complete: bench/routers/requirements.txt
 	python3 -m venv $(ROUTERS) && $(ROUTERS)/bin/pip install --quiet -r $< && touch $@
 
-bench-gate: build $(ROUTERS)/complete ## what the gate costs, beside HAProxy, nginx, vllm-router and LiteLLM; ARGS="-work chat,agent -repetitions 9"
-	@go build -C bench -o ../bin/bench . && $(SCRIPTED)/isolated.sh bin/bench gate -hanode $(BIN)/hanode -hactl $(BIN)/hactl -routers $(ROUTERS) $(ARGS)
+bench-gate: build $(ROUTERS)/complete ## what the gate costs, beside HAProxy, nginx, Caddy, vllm-router and LiteLLM; ARGS="-work chat,agent -repetitions 9"
+	@go build -C bench -o ../bin/bench . && caddy=$$(scripts/model-server.sh caddy || :) && \
+		$(SCRIPTED)/isolated.sh bin/bench gate -hanode $(BIN)/hanode -hactl $(BIN)/hactl -routers $(ROUTERS) -caddy "$$caddy" $(ARGS)
 
 .PHONY: bench-fleet
 bench-fleet: ## start, freeze and load fleets of imitated servers; ARGS="-sizes 2x2,8x4"

@@ -47,6 +47,13 @@ const (
 	lookAtMemory = 50 * time.Millisecond
 )
 
+// predictions are the kinds of work for a server that is not an LLM.
+var predictions = map[string]struct{ bytes, clients int }{
+	"predict":       {200, 64},
+	"predict-100kB": {100_000, 16},
+	"predict-5MB":   {5_000_000, 4},
+}
+
 // gatePlan is what is to be measured.
 type gatePlan struct {
 	fronts, work   []string
@@ -87,7 +94,7 @@ func parseGate(args []string, stderr io.Writer) (gatePlan, error) {
 	p := gatePlan{}
 	fs := newFlags("bench gate", stderr)
 	fronts := fs.String("fronts", strings.Join(front.Names(), ","), "what stands before the engine: nothing, the gate beside it, that of another node, others")
-	work := fs.String("work", "small,upload,stream,events,first-byte,chat,agent,tokens,memory", "small (requests of 200 bytes), upload (1 MiB each), stream (answers in chunks), events (16 clients read server-sent events), first-byte (time to the first event), chat and agent (the same for chat requests of 200 bytes and 100 kB), tokens (CPU time per token, with 200 streams of 30 tokens/s), memory (of the front during one long answer)")
+	work := fs.String("work", "small,upload,stream,events,first-byte,chat,agent,tokens,memory,predict,predict-100kB,predict-5MB", "predict, predict-100kB and predict-5MB (JSON for a server that is not an LLM, through two hops), overload and overload-member (three times what a fleet can carry on one core, at its application gate or at a host; use them alone), small (requests of 200 bytes), upload (1 MiB each), stream (answers in chunks), events (16 clients read server-sent events), first-byte (time to the first event), chat and agent (the same for chat requests of 200 bytes and 100 kB), tokens (CPU time per token, with 200 streams of 30 tokens/s), memory (of the front during one long answer)")
 	clients := fs.String("clients", "1,16,64", "how many clients send small requests at once, one run each")
 	fs.IntVar(&p.repetitions, "repetitions", 5, "how often all is done")
 	fs.DurationVar(&p.duration, "time", 3*time.Second, "of one run")
@@ -96,6 +103,8 @@ func parseGate(args []string, stderr io.Writer) (gatePlan, error) {
 	fs.BoolVar(&p.tls, "tls", false, "use TLS on both sides of every front")
 	fs.StringVar(&p.rig.Hactl, "hactl", "", "program that writes the init settings")
 	fs.StringVar(&p.rig.Routers, "routers", "", "Python environment with bench/routers/requirements.txt")
+	fs.StringVar(&p.rig.Caddy, "caddy", "", "that program")
+	fs.StringVar(&p.rig.Baseline, "baseline", "", "directory with the hanode and hactl of another version")
 	fs.StringVar(&p.profiles, "cpuprofile", "", "folder for CPU profiles of the gates, one for each run")
 	if err := parseWith(fs, args, &p.hanode, &p.dir, &p.details); err != nil {
 		return p, err
@@ -107,8 +116,8 @@ func parseGate(args []string, stderr io.Writer) (gatePlan, error) {
 		p.fronts = append(p.fronts, name)
 	}
 	for name := range strings.SplitSeq(*work, ",") {
-		if !slices.Contains([]string{workSmall, workUpload, workStream, workEvents, workFirstByte, workChat, workAgent, workTokens, workMemory}, name) {
-			return p, fmt.Errorf("work %q is not known: small, upload, stream, events, first-byte, chat, agent, tokens or memory", name)
+		if _, predicts := predictions[name]; !predicts && !slices.Contains([]string{workSmall, workUpload, workStream, workEvents, workFirstByte, workChat, workAgent, workTokens, workMemory, workOverload, workOverloadMember}, name) {
+			return p, fmt.Errorf("work %q is not known: small, upload, stream, events, first-byte, chat, agent, tokens, memory, predict, predict-100kB, predict-5MB, overload or overload-member", name)
 		}
 		p.work = append(p.work, name)
 	}
@@ -180,6 +189,9 @@ func (p *gatePlan) measure(ctx context.Context) (found gateFound, err error) {
 
 // clientsOf is how many clients do some work at once.
 func (p *gatePlan) clientsOf(work string) []int {
+	if prediction, ok := predictions[work]; ok {
+		return []int{prediction.clients}
+	}
 	switch work {
 	case workSmall:
 		return p.clients
@@ -193,6 +205,9 @@ func (p *gatePlan) clientsOf(work string) []int {
 
 // requestOf is what is sent for some work, and how many units one answer is: requests, MiB or events.
 func requestOf(f *front.Front, work string) (q front.Request, units float64) {
+	if prediction, ok := predictions[work]; ok {
+		return f.Predict(prediction.bytes), 1
+	}
 	switch work {
 	case workUpload:
 		return front.Upload(uploadMiB << 20), uploadMiB
@@ -214,8 +229,18 @@ func requestOf(f *front.Front, work string) (q front.Request, units float64) {
 
 // one run.
 func (p *gatePlan) one(ctx context.Context, found *gateFound, f *front.Front, work string, clients, repetition int) (err error) {
+	if work == workOverload || work == workOverloadMember {
+		if f.Member == nil {
+			return nil // it is no fleet
+		}
+		return p.overload(ctx, f, work)
+	}
 	isChat := work == workChat || work == workAgent
-	if front.ChatOnly(f.Name) && !isChat && work != workTokens {
+	if _, predicts := predictions[work]; predicts {
+		if !front.TakesPredict(f.Name) {
+			return nil
+		}
+	} else if front.PlainOnly(f.Name) || front.ChatOnly(f.Name) && !isChat && work != workTokens {
 		return nil
 	}
 	if work == workMemory {

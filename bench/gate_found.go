@@ -126,6 +126,14 @@ func (f *gateFound) headlines(w io.Writer) {
 			fmt.Fprintf(w, "added time to first byte: %s has %.2fx of %s\n", name, own/other, peer)
 		}
 	}
+	for _, at := range f.places() {
+		cpu := func(r report.Run) float64 { return r.CPUMicros }
+		for _, peer := range []string{front.TwoHAProxies, front.TwoCaddies, front.TwoBare, front.Baseline} {
+			if ratio := report.Ratios(f.Runs, at.work, front.Fleet, peer, cpu)[strconv.Itoa(at.clients)]; ratio > 0 {
+				fmt.Fprintf(w, "CPU time per request (%s): %s has %.2fx of %s\n", at.work, front.Fleet, ratio, peer)
+			}
+		}
+	}
 	for _, at := range []place{{workFirstByte, 1}, {workChat, 1}, {workAgent, 1}} {
 		for _, name := range front.Names() {
 			if name != front.Direct && f.median(at, name, p50) > 0 && f.median(at, front.Direct, p50) > 0 {

@@ -59,6 +59,8 @@ func main() {
 			os.Exit(failover.LoadMain(os.Args[2:]))
 		case front.CachingEngineVerb:
 			os.Exit(front.CachingEngineMain(os.Args[2:]))
+		case front.BareProxyVerb:
+			os.Exit(front.BareProxyMain(os.Args[2:]))
 		case front.EngineVerb:
 			os.Exit(front.EngineMain(os.Args[2:]))
 		}

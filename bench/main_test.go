@@ -33,6 +33,9 @@ func TestMain(m *testing.M) {
 		case failover.LoadVerb:
 			failover.LoadMain(os.Args[2:])
 			return
+		case front.BareProxyVerb:
+			front.BareProxyMain(os.Args[2:])
+			return
 		case front.EngineVerb:
 			front.EngineMain(os.Args[2:])
 			return

@@ -1,6 +1,6 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
-# model-server.sh ollama|llama-server|whisper-server|minio: where a real server for the tests is. It takes the one on
+# model-server.sh ollama|llama-server|whisper-server|minio|caddy: where a real server for the tests is. It takes the one on
 # PATH, or else installs one into bin/ from conda-forge, if micromamba is there. Ollama can also be built from its Go
 # module, which takes minutes: not in CI.
 set -eu
@@ -12,7 +12,8 @@ ollama) package="ollama=0.24.0=cpu*" ;;
 llama-server) package="llama.cpp=9222=cpu*" ;;
 whisper-server) package="whisper.cpp=1.8.3" ;;
 minio) package="minio-server=2025.01.20.14.49.07" ;;
-*) echo "usage: model-server.sh ollama|llama-server|whisper-server|minio" >&2; exit 2 ;;
+caddy) package="caddy=2.11.2" ;;
+*) echo "usage: model-server.sh ollama|llama-server|whisper-server|minio|caddy" >&2; exit 2 ;;
 esac
 name=$1 folder=$bin/$1-$(echo "$package" | cut -d= -f2)
 

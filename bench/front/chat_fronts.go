@@ -34,6 +34,8 @@ func ChatOnly(name string) bool { return slices.Contains(chatFronts, name) }
 // Missing says why a front cannot run in this rig, or is empty.
 func (r *Rig) Missing(name string) string {
 	switch isRouter := name == routers.VLLM || name == routers.LiteLLM; {
+	case PlainOnly(name):
+		return r.missingPlain(name)
 	case !ChatOnly(name):
 		return Missing(name)
 	case r.cert != "":

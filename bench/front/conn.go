@@ -67,12 +67,16 @@ type Conn struct {
 	conn net.Conn
 	r    *bufio.Reader
 	buf  []byte
+	// timeout bounds one request.
+	timeout time.Duration
 	// FirstByte is how long the last request waited for the first byte of the response body.
 	FirstByte time.Duration
 }
 
 // Dial connects to a front.
-func (f *Front) Dial(ctx context.Context) (*Conn, error) {
+func (f *Front) Dial(ctx context.Context) (*Conn, error) { return f.dial(ctx, 64<<10) }
+
+func (f *Front) dial(ctx context.Context, bufferBytes int) (*Conn, error) {
 	dial := new(net.Dialer).DialContext
 	if f.client != nil {
 		dial = (&tls.Dialer{Config: f.client}).DialContext
@@ -81,7 +85,7 @@ func (f *Front) Dial(ctx context.Context) (*Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Conn{conn: conn, r: bufio.NewReaderSize(conn, 64<<10), buf: make([]byte, 64<<10)}, nil
+	return &Conn{conn: conn, r: bufio.NewReaderSize(conn, bufferBytes), buf: make([]byte, bufferBytes), timeout: askTimeout}, nil
 }
 
 // Close closes the connection.
@@ -91,7 +95,7 @@ func (c *Conn) Close() error { return c.conn.Close() }
 // an error.
 func (c *Conn) Ask(q Request) error {
 	began := time.Now()
-	if err := c.conn.SetDeadline(began.Add(askTimeout)); err != nil {
+	if err := c.conn.SetDeadline(began.Add(c.timeout)); err != nil {
 		return err
 	}
 	if _, err := c.conn.Write(q.bytes); err != nil {
@@ -115,10 +119,24 @@ func (c *Conn) Ask(q Request) error {
 	switch {
 	case !errors.Is(err, io.EOF):
 		return fmt.Errorf("after %d bytes of the answer: %w", got, err)
-	case res.StatusCode != http.StatusOK || q.word == nil && got != q.want || !bytes.Contains([]byte(begin), q.word):
+	case res.StatusCode != http.StatusOK:
+		return &statusError{status: res.StatusCode, closes: res.Close, body: begin}
+	case q.word == nil && got != q.want || !bytes.Contains([]byte(begin), q.word):
 		return fmt.Errorf("answer %s with %d bytes, not %d: %.500s", res.Status, got, q.want, begin)
 	case res.Close:
-		return errors.New("the connection is not kept: every request would pay for a new one")
+		return errNotKept
 	}
 	return nil
 }
+
+var errNotKept = errors.New("the connection is not kept: every request would pay for a new one")
+
+// statusError is a whole response with another status than 200.
+type statusError struct {
+	status int
+	// closes is set if the connection ends with it.
+	closes bool
+	body   string
+}
+
+func (e *statusError) Error() string { return fmt.Sprintf("status %d: %.500s", e.status, e.body) }

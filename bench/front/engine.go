@@ -56,6 +56,7 @@ func engine() http.Handler {
 	}
 	mux.HandleFunc("/", chatEngine())
 	mux.HandleFunc(smallPath, small)
+	mux.HandleFunc(predictPath, small)
 	mux.HandleFunc("/v1/completions", small)
 	mux.HandleFunc(uploadPath, func(w http.ResponseWriter, r *http.Request) {
 		n, err := io.Copy(io.Discard, r.Body)

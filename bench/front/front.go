@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -39,7 +40,9 @@ const (
 )
 
 // Names are all, in the order in which they are measured.
-func Names() []string { return append([]string{Direct, Gate, TwoGates, HAProxy, Nginx}, chatFronts...) }
+func Names() []string {
+	return slices.Concat([]string{Direct, Gate, TwoGates, HAProxy, Nginx}, chatFronts, plainFronts)
+}
 
 // Missing says what has to be installed for a front to run here; empty: nothing.
 func Missing(name string) string {
@@ -57,6 +60,9 @@ type Front struct {
 	Name, Address string
 	// Profiles are where its processes can be profiled (/debug/pprof/), if they can.
 	Profiles []string
+	// Metrics are the metrics URLs of a fleet's nodes, and Member is the gate of its first host.
+	Metrics []string
+	Member  *Front
 	// procs are all between the client and the engine.
 	procs []*proc.Process
 	// client is how clients speak TLS to it; nil: plaintext.
@@ -72,6 +78,8 @@ type Rig struct {
 	PProf       bool
 	// Hactl is that program, and Routers a Python environment. Only the fronts for chat need them.
 	Hactl, Routers string
+	// Caddy is that program, and Baseline a directory with another hanode and hactl. Both may be empty.
+	Caddy, Baseline string
 
 	initFronts map[string]*Front
 
@@ -135,6 +143,10 @@ func (r *Rig) Start(ctx context.Context, name string) (*Front, error) {
 		err = r.startRouter(f)
 	case HAProxyTLS, TwoHAProxies:
 		err = r.startHAProxies(f)
+	case Fleet, Baseline:
+		err = r.startFleet(ctx, f)
+	case TwoCaddies, TwoBare:
+		err = r.startHops(f)
 	case HAProxy:
 		err = r.other(f, haproxyConfig, "-db", "-f")
 	case Nginx:
@@ -215,10 +227,14 @@ func (r *Rig) await(ctx context.Context, f *Front) error {
 	defer cancel()
 	look := time.NewTicker(tick)
 	defer look.Stop()
+	request := f.Chat()
+	if PlainOnly(f.Name) {
+		request = f.Predict(0)
+	}
 	for {
 		conn, err := f.Dial(ctx)
 		if err == nil {
-			err = errors.Join(conn.Ask(f.Chat()), conn.Close())
+			err = errors.Join(conn.Ask(request), conn.Close())
 		}
 		if err == nil {
 			return nil
