@@ -31,6 +31,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/upstream"
 	"github.com/hastate/hastate/gate/internal/warm"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/base/timeralign"
 	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/primary/traffic"
 )
@@ -253,7 +254,7 @@ func (g *Gate) runBackground(ctx context.Context) {
 	// Turn the state of servers and of other gates into events. The client side says when the next
 	// check is due.
 	pause := 20 * time.Millisecond
-	for retry.Sleep(ctx, pause) == nil {
+	for retry.Sleep(ctx, timeralign.Next(pause)) == nil {
 		g.server.Check(time.Now())
 		pause = g.client.Check(time.Now())
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/base/timeralign"
 	"github.com/hastate/hastate/internal/health/condition"
 	"github.com/hastate/hastate/internal/health/tracker"
 	"github.com/hastate/hastate/internal/servers/baseline"
@@ -78,7 +79,7 @@ func (a *attached) Watch(ctx context.Context, report func(Status)) error {
 		w.wg.Go(func() { w.saveBaselines(ctx) })
 	}
 
-	tick := time.NewTicker(a.cfg.Interval)
+	tick := time.NewTimer(timeralign.Next(a.cfg.Interval))
 	defer tick.Stop()
 	var last Status
 	for {
@@ -91,6 +92,7 @@ func (a *attached) Watch(ctx context.Context, report func(Status)) error {
 			w.served(now) // before a canary that has failed is judged
 			learn(now)
 		case <-tick.C:
+			tick.Reset(timeralign.Next(a.cfg.Interval))
 			w.tracker.Pass(time.Now())
 			w.served(time.Now()) // probes may hang, or be far apart
 			due = true
@@ -216,13 +218,13 @@ func (w *watching) status() Status {
 // intervals while the server is quiet.
 func (w *watching) repeat(ctx context.Context, fn func(ctx context.Context)) {
 	for {
-		begun := time.Now()
+		due := time.Now().Add(timeralign.Next(w.cfg.Interval))
 		fn(ctx)
-		if retry.Sleep(ctx, max(w.cfg.Interval-time.Since(begun), 0)) != nil {
+		if retry.Sleep(ctx, time.Until(due)) != nil {
 			return
 		}
 		for skipped := 1; skipped < quietIntervals && w.staysQuiet(); skipped++ {
-			if retry.Sleep(ctx, w.cfg.Interval) != nil {
+			if retry.Sleep(ctx, timeralign.Next(w.cfg.Interval)) != nil {
 				return
 			}
 		}

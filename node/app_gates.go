@@ -15,6 +15,7 @@ import (
 func (n *Node) newAppGates() *appgate.Server {
 	server := &appgate.Server{
 		Table: n.appTable, Members: n.memberAddresses, Urgent: n.urgentRoutes, Traffic: &n.traffic,
+		Changed: func() <-chan struct{} { return n.machine.ChangedIn("") },
 		Exists: func(group string) bool {
 			_, ok := n.machine.Group(group)
 			return ok

@@ -14,6 +14,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/balance"
 	"github.com/hastate/hastate/gate/internal/upstream"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/base/timeralign"
 	"github.com/hastate/hastate/internal/servers"
 )
 
@@ -77,7 +78,7 @@ func (s *Server) watchCapacity(ctx context.Context) {
 		capacityFinal bool
 		requested     requestedModels
 	)
-	for pause := time.Duration(0); retry.Sleep(ctx, pause) == nil; pause = readinessInterval {
+	for pause := time.Duration(0); retry.Sleep(ctx, pause) == nil; pause = timeralign.Next(readinessInterval) {
 		// A server that is not ready may come back with other settings.
 		if !s.Ready() {
 			nextPoll = time.Time{}

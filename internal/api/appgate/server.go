@@ -24,6 +24,7 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/base/timeralign"
 	"github.com/hastate/hastate/internal/primary/traffic"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -31,9 +32,14 @@ import (
 const (
 	// maxQueues bounds the groups that status keeps for one gate.
 	maxQueues = 128
-	// longPoll is how long GetRoutes waits for a change, and tableAge how often it looks. A primary
-	// becomes overdue by the clock, so no event would do.
-	longPoll, tableAge = time.Second, 50 * time.Millisecond
+	// longPoll is how long GetRoutes waits for a change.
+	longPoll = time.Second
+	// maxTableAge is when a table is built again although no change is known, for the parts that
+	// nothing announces, such as the options of API keys.
+	maxTableAge = 500 * time.Millisecond
+	// timePerMember spaces out the tables of a cluster that keeps changing, so that building a larger
+	// one takes the same share of the time.
+	timePerMember = 6 * time.Millisecond
 	// passLife is how long a gate can go on without reaching any member's API. It also bounds the
 	// passes of a certificate whose CA is no longer trusted.
 	passLife = 24 * time.Hour
@@ -56,6 +62,8 @@ type Server struct {
 	// Urgent summarizes what gates must learn at once, such as the primaries. It is much cheaper
 	// than Table.
 	Urgent func() string
+	// Changed returns a channel that is closed at the next change of a group or an instance.
+	Changed func() <-chan struct{}
 	// Traffic gets the counts of the groups for which Exists is true.
 	Traffic *traffic.Meter
 	Exists  func(group string) bool
@@ -63,7 +71,6 @@ type Server struct {
 	// mu guards the fields below.
 	mu     sync.Mutex
 	cached snapshot
-	looked time.Time
 	// gates are the latest reports, by certificate and ID.
 	gates   map[string]map[string]report
 	counted countedReports
@@ -76,6 +83,19 @@ type snapshot struct {
 	members []string
 	digest  string
 	urgent  string
+	// changed is closed once the table may be outdated.
+	changed <-chan struct{}
+}
+
+// isDue reports whether the table has to be built again.
+func (s snapshot) isDue() bool {
+	minAge := timePerMember * time.Duration(len(s.members))
+	select {
+	case <-s.changed:
+		return time.Since(s.at) >= minAge
+	default:
+		return time.Since(s.at) >= max(minAge, maxTableAge)
+	}
 }
 
 type report struct {
@@ -86,14 +106,9 @@ type report struct {
 func (s *Server) snapshot() snapshot {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if time.Since(s.looked) < tableAge/2 {
-		return s.cached
-	}
-	s.looked = time.Now()
-	// A larger table is kept for longer, so that building it takes the same share of the time.
-	life := tableAge / 2 * time.Duration(len(s.cached.members)/4)
-	if urgent := s.Urgent(); urgent != s.cached.urgent || time.Since(s.cached.at) >= life {
-		s.cached = snapshot{at: time.Now(), table: s.Table(), members: s.Members(), urgent: urgent}
+	changed := s.Changed()
+	if urgent := s.Urgent(); urgent != s.cached.urgent || s.cached.isDue() {
+		s.cached = snapshot{at: time.Now(), table: s.Table(), members: s.Members(), urgent: urgent, changed: changed}
 		digest := sha256.New()
 		_ = json.NewEncoder(digest).Encode([]any{s.cached.table, s.cached.members}) // GetRoutes reports the error
 		s.cached.digest = fmt.Sprintf("%.16x", digest.Sum(nil))
@@ -116,16 +131,24 @@ func (s *Server) GetRoutes(ctx context.Context, req *pb.GetRoutesRequest) (*pb.G
 	if id != "" && notAfter.Before(expires) {
 		expires = notAfter
 	}
+
+	// Wait for another version. A primary becomes overdue by the clock, so no event alone would do.
+	ctx, cancel := context.WithTimeout(ctx, timeralign.In(longPoll))
+	defer cancel()
 	var now snapshot
 	res := &pb.GetRoutesResponse{}
-	changed := retry.PollFor(ctx, longPoll, tableAge, func() bool {
+	for {
+		changed := s.Changed()
 		now = s.snapshot()
 		res.Version = now.digest + "-" + strconv.FormatInt(expires.Unix(), 10) + id
-		return res.GetVersion() != req.GetKnownVersion()
-	})
-	if !changed {
-		return &pb.GetRoutesResponse{Version: req.GetKnownVersion()}, nil
+		if res.GetVersion() != req.GetKnownVersion() {
+			break
+		}
+		if retry.SleepOrWake(ctx, timeralign.After(0, timeralign.Step), changed) != nil {
+			return res, nil
+		}
 	}
+
 	var err error
 	res.Members = now.members
 	if now.table != nil {

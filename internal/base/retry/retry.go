@@ -7,6 +7,8 @@ import (
 	"context"
 	"math/rand/v2"
 	"time"
+
+	"github.com/hastate/hastate/internal/base/timeralign"
 )
 
 // Delay is first, doubled once per failure and capped at limit. It is pure.
@@ -82,9 +84,9 @@ func PollFor(ctx context.Context, limit, interval time.Duration, done func() boo
 	return Poll(ctx, interval, done) == nil
 }
 
-// Every calls do after each interval until ctx ends.
+// Every calls do once per interval until ctx ends, when other tasks of that interval wake too.
 func Every(ctx context.Context, interval time.Duration, do func()) {
-	for Sleep(ctx, interval) == nil {
+	for Sleep(ctx, timeralign.Next(interval)) == nil {
 		do()
 	}
 }

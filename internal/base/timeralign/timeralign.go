@@ -26,3 +26,7 @@ func in(now, d time.Duration) time.Duration { return max((now+d).Round(Step)-now
 func After(d, step time.Duration) time.Duration { return after(time.Since(begin), d, step) }
 
 func after(now, d, step time.Duration) time.Duration { return d + step - (now+d)%step }
+
+// Next is how long a task that repeats at an interval waits for its next turn, which is a multiple
+// of the interval. That is at least half an interval.
+func Next(interval time.Duration) time.Duration { return After(interval/2, interval) }

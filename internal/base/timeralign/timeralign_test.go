@@ -4,9 +4,12 @@ package timeralign
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"pgregory.net/rapid"
+
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 func TestIn(t *testing.T) {
@@ -30,6 +33,19 @@ func TestAfter(t *testing.T) {
 		step := time.Duration(rapid.Int64Range(1, int64(time.Second)).Draw(rt, "step"))
 		if got := after(now, d, step); got <= d || got > d+step || (now+got)%step != 0 {
 			rt.Fatalf("%v for %v: it ends %v after a multiple of %v", got, d, (now+got)%step, step)
+		}
+	})
+}
+
+func TestNext_TasksOfOneIntervalWakeTogether(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const interval = 500 * time.Millisecond
+		for range 20 {
+			wait.Elapse(37 * time.Millisecond)
+			got := Next(interval)
+			if due := time.Now().Add(got); got <= interval/2 || !due.Truncate(interval).Equal(due) {
+				t.Fatalf("the next turn is in %v, at %v", got, due)
+			}
 		}
 	})
 }

@@ -22,8 +22,8 @@ import (
 const (
 	// handshakeEvery is how often a new connection to each member is tried.
 	handshakeEvery = 5 * time.Second
-	// handshakeRounds is how many of those rounds pass between two checks of a replica and a voter
-	// in a star. Its replicas do not check each other.
+	// handshakeRounds is how many of those rounds pass between two checks that involve a replica.
+	// The replicas of a star do not check each other.
 	handshakeRounds = 12
 )
 
@@ -76,9 +76,9 @@ func (d *Discovery) checkHandshakeRound(ctx context.Context, round int) {
 		_, rejected := d.handshakes.rejected.Load(id)
 		newCertificate := changesAtLastCheck != d.handshakes.changes.Load()
 
-		// Otherwise a star checks between a voter and a replica only once in handshakeRounds.
+		// Otherwise only two voters check each other in every round.
 		betweenVoters := nodes.isVoter && i < len(nodes.voters) // members lists the voters first
-		inTurn := !nodes.star || betweenVoters || (round+i)%handshakeRounds == 0
+		inTurn := betweenVoters || (round+i)%handshakeRounds == 0
 		if (newCertificate || rejected || inTurn) && !d.Suspended() {
 			checks.Go(func() { d.checkHandshake(ctx, id) })
 		}
