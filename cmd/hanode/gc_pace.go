@@ -9,6 +9,7 @@ import (
 	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
+	"time"
 )
 
 const (
@@ -24,6 +25,9 @@ const (
 	// without sessions would collect after each some hundred calls, and take a sixth of its time
 	// for that.
 	leastGarbage = 12 << 20
+	// busyGarbage takes its place while collections are less than busyGap apart, as at a gate that
+	// passes thousands of requests per second.
+	busyGarbage, busyGap = 48 << 20, time.Second
 	// smallHeap is what Go takes a smaller one for.
 	smallHeap = 4 << 20
 	// percentStep spares most changes of the setting: each stops all goroutines for a moment.
@@ -34,28 +38,40 @@ const (
 // unless GOGC does. It is to be called once.
 func paceCollector() {
 	if os.Getenv("GOGC") == "" {
-		paceFrom(0)
+		paceFrom(pace{})
 	}
+}
+
+// pace is the setting after a collection, and when that was.
+type pace struct {
+	percent int
+	at      time.Time
 }
 
 // paceFrom follows the heap after each collection, not by the clock: one that grows fast must not
 // do so with the percent of a small one.
-func paceFrom(percent int) {
+func paceFrom(last pace) {
 	sample := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	metrics.Read(sample)
-	if next := percentFor(sample[0].Value.Uint64()); next != percent {
-		percent = next
-		debug.SetGCPercent(percent)
+	garbage := uint64(leastGarbage)
+	if time.Since(last.at) < busyGap {
+		garbage = busyGarbage
+	}
+
+	next := pace{percent: percentFor(sample[0].Value.Uint64(), garbage), at: time.Now()}
+	if next.percent != last.percent {
+		debug.SetGCPercent(next.percent)
 	}
 	// Without a pointer it could share its memory with something that stays.
-	runtime.AddCleanup(new(*byte), paceFrom, percent)
+	runtime.AddCleanup(new(*byte), paceFrom, next)
 }
 
-// percentFor is the GOGC of a heap with so many bytes in use.
-func percentFor(live uint64) int {
+// percentFor is the GOGC of a heap with so many bytes in use, in which garbage bytes may gather in
+// any case.
+func percentFor(live, garbage uint64) int {
 	if live >= largeHeap {
 		return largePercent
 	}
-	percent := int(100 * leastGarbage / max(live, smallHeap)) //nolint:gosec // it is small
+	percent := int(100 * garbage / max(live, smallHeap)) //nolint:gosec // it is small
 	return max(gcPercent, percent-percent%percentStep)
 }

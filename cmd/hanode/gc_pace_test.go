@@ -17,14 +17,16 @@ import (
 // TestPercentFor: a small heap may have more garbage than its share, but not much, and a large one
 // has less: the memory of a node may be limited.
 func TestPercentFor(t *testing.T) {
-	for live := uint64(0); live < 1<<30; live += 1 << 19 {
-		percent := percentFor(live)
-		garbage := max(live, smallHeap) * uint64(percent) / 100
-		if percent < largePercent ||
-			garbage < leastGarbage/2 ||
-			percent > gcPercent && garbage > leastGarbage ||
-			garbage > max(live/2, 90<<20) {
-			t.Fatalf("%d bytes in use: %d %%", live, percent)
+	for _, least := range []uint64{leastGarbage, busyGarbage} {
+		for live := uint64(0); live < 1<<30; live += 1 << 19 {
+			percent := percentFor(live, least)
+			garbage := max(live, smallHeap) * uint64(percent) / 100
+			if percent < largePercent ||
+				garbage < least/2 ||
+				percent > gcPercent && garbage > least ||
+				garbage > max(live/2, 90<<20) {
+				t.Fatalf("%d bytes in use: %d %%", live, percent)
+			}
 		}
 	}
 }
@@ -45,8 +47,8 @@ func TestPaceCollector(t *testing.T) {
 			return nil
 		})
 	}
-	large := make([]byte, 4*leastGarbage)
+	large := make([]byte, 2*busyGarbage)
 	becomes(func(percent uint64) bool { return percent == gcPercent })
 	runtime.KeepAlive(large)
-	becomes(func(percent uint64) bool { return percent > 100 })
+	becomes(func(percent uint64) bool { return percent > 100*leastGarbage/smallHeap }) // collections are frequent
 }

@@ -140,7 +140,11 @@ func TestInit_FilesInTheManual(t *testing.T) {
 		m := regexp.MustCompile("```yaml\n([^`]*\nmodels:\n[^`]*)```").FindStringSubmatch(string(data))
 		if m == nil ||
 			strings.Count(m[1], "\n") > 20 ||
-			!initAndCheck(t, t.TempDir(), regexp.MustCompile(`/(?:opt/\S+|usr/local)/bin/`).ReplaceAllString(m[1], "")) {
+			!initAndCheck(
+				t,
+				t.TempDir(),
+				regexp.MustCompile(`/(?:opt/\S+|usr/local)/bin/`).ReplaceAllString(m[1], ""),
+			) {
 			t.Errorf("%s needs a valid file of at most 20 lines: %q", page, m)
 		}
 	}
