@@ -36,8 +36,10 @@ func (c *checker) identifyKey() *protocol.Failure {
 	limitsNeedName := len(options) > 0 || c.admission.countsRequests()
 	if len(keys) > 0 && !limitsNeedName && !call.isUpload() {
 		// Only logs and metrics need the name, so the request does not wait for the lookup.
-		call.unnamedKeys = keys
-		c.lookUpKeyName(c.r.Context(), call, 0)
+		call.appKeyName = c.client.KeyName(c.r.Context(), call.Group, keys, 0)
+		if call.appKeyName == "" {
+			call.unnamedKeys = keys
+		}
 		return nil
 	}
 	checked := len(keys) == 0
@@ -62,16 +64,9 @@ func (c *checker) identifyKey() *protocol.Failure {
 func (g *Gate) finishKeyName(ctx context.Context, call *request) {
 	const maxWait = 250 * time.Millisecond // only a key's first requests can outrun their lookup
 	if call.unnamedKeys != nil {
-		call.appKeyName = g.lookUpKeyName(ctx, call, maxWait)
+		call.appKeyName = g.client.KeyName(ctx, call.Group, call.unnamedKeys, maxWait)
 		call.lacksKey = call.appKeyName == ""
 	}
-}
-
-// lookUpKeyName returns the name of call.unnamedKeys, or "". The lookup goes on after the wait.
-func (g *Gate) lookUpKeyName(ctx context.Context, call *request, wait time.Duration) string {
-	ctx, cancel := context.WithTimeout(ctx, wait)
-	defer cancel()
-	return g.client.KeyName(ctx, call.Group, call.unnamedKeys)
 }
 
 // serveKeyName tells an application gate the name of its client's key.

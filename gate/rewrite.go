@@ -204,6 +204,9 @@ func (s *Settings) copyForwarded(in, out http.Header, trusted bool) {
 
 // trustsProxy reports whether a sender's host:port is within TrustedProxies.
 func (s *Settings) trustsProxy(remote string) bool {
+	if len(s.TrustedProxies) == 0 {
+		return false
+	}
 	addrPort, _ := netip.ParseAddrPort(remote) // no prefix contains the zero address
 	addr := addrPort.Addr().Unmap().WithZone("")
 	return slices.ContainsFunc(s.TrustedProxies, func(prefix netip.Prefix) bool { return prefix.Contains(addr) })

@@ -26,6 +26,8 @@ const (
 	keyNameHedge = 100 * time.Millisecond
 	// slowLookupTimeout applies after a lookup has reached no member. The link may only be saturated.
 	slowLookupTimeout = 15 * time.Second
+	// untilLookupEnds is longer than any lookup.
+	untilLookupEnds = 2 * slowLookupTimeout
 	// The requests that have waited for a lookup go on turnTime apart, so that the key's limits admit
 	// those that came first. None waits more than maxTurnWait for that.
 	turnTime    = 50 * time.Microsecond
@@ -77,7 +79,7 @@ func (g *Gate) AwaitKeyName(
 ) (name string, answered bool, _ *protocol.Failure) {
 	holdTime := g.cfg.Limits.HoldTime
 	for {
-		name, outcome := g.lookUpKey(ctx, request.Group, keys)
+		name, outcome := g.lookUpKey(ctx, request.Group, keys, untilLookupEnds)
 		if name != "" || outcome != lookupUnreachable {
 			return name, outcome == lookupAnswered && ctx.Err() == nil, nil
 		}
@@ -93,13 +95,19 @@ func (g *Gate) AwaitKeyName(
 }
 
 // KeyName returns the name of the first valid one of a client's API keys, or "" if no member has
-// given one. Only a key that has no name yet waits for a member, preferably one of that group.
-func (g *Gate) KeyName(ctx context.Context, group string, keys []string) string {
-	name, _ := g.lookUpKey(ctx, group, keys)
+// given one. Only a key that has no name yet waits for a member, preferably one of that group. The
+// lookup goes on after maxWait.
+func (g *Gate) KeyName(ctx context.Context, group string, keys []string, maxWait time.Duration) string {
+	name, _ := g.lookUpKey(ctx, group, keys, maxWait)
 	return name
 }
 
-func (g *Gate) lookUpKey(ctx context.Context, group string, keys []string) (name string, _ lookupOutcome) {
+func (g *Gate) lookUpKey(
+	ctx context.Context,
+	group string,
+	keys []string,
+	maxWait time.Duration,
+) (name string, _ lookupOutcome) {
 	cache := &g.keyNames
 	cache.mu.Lock()
 	defer cache.mu.Unlock()
@@ -124,6 +132,7 @@ func (g *Gate) lookUpKey(ctx context.Context, group string, keys []string) (name
 		select {
 		case <-running:
 			_ = retry.Sleep(ctx, turn) // the name is known either way
+		case <-time.After(maxWait):
 		case <-ctx.Done():
 		}
 		cache.mu.Lock()

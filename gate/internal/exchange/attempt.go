@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 
 	"github.com/hastate/hastate/gate/internal/buffer"
@@ -24,7 +25,7 @@ func (e *Exchange) NewRequest(
 	withBody bool,
 ) (*http.Request, *protocol.Failure) {
 	req := out.WithContext(ctx)
-	req.Header = out.Header.Clone()
+	req.Header = copyHeader(out.Header)
 	req.URL = &url.URL{
 		Scheme:     "http",
 		Opaque:     out.URL.Opaque,
@@ -45,6 +46,17 @@ func (e *Exchange) NewRequest(
 		req.Header.Set(protocol.HeaderEpoch, strconv.FormatUint(epoch, 10))
 	}
 	return req, nil
+}
+
+// copyHeader returns a copy with room for the headers of an attempt. It shares the values, so they
+// may be replaced or added to, but not changed.
+func copyHeader(header http.Header) http.Header {
+	const attemptHeaders = 8
+	copied := make(http.Header, len(header)+attemptHeaders)
+	for name, values := range header {
+		copied[name] = slices.Clip(values)
+	}
+	return copied
 }
 
 // attachBody gives the request of an attempt its own reader of the client's body.

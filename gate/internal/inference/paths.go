@@ -13,7 +13,7 @@ import (
 )
 
 // stateless are the requests that any server with the same model can serve, any number of times.
-var stateless = mustParse(
+var stateless = known(
 	// OpenAI and Anthropic APIs
 	"POST /v1/chat/completions", "POST /v1/completions", "POST /v1/embeddings", "POST /v1/rerank", "POST /v1/reranking",
 	"POST /v1/score", "POST /v1/audio/transcriptions", "POST /v1/audio/translations", "POST /v1/audio/speech",
@@ -52,7 +52,7 @@ var stateless = mustParse(
 )
 
 // bound are the other requests of inference clients. They keep state on one server or describe it.
-var bound = mustParse(
+var bound = known(
 	"POST /v1/responses", "POST /responses", "GET /v1/responses/**", "POST /v1/responses/*/cancel",
 	"POST /v1/responses/input_tokens",
 	"POST /v1/responses/render", "POST /open_session", "POST /close_session",
@@ -69,35 +69,35 @@ var bound = mustParse(
 )
 
 // unlessOwned are inference at Text Embeddings Inference, and also a common path of other programs.
-var unlessOwned = mustParse("POST /predict")
+var unlessOwned = known("POST /predict")
 
 // jobs are the requests about the result of an earlier one, which they name by its ID.
-var jobs = mustParse(
+var jobs = known(
 	"/v1/responses/**", "/responses/**", "/v1/videos/**", "/v1/images/*/content",
 )
 
 // descriptions are the lists and versions that only some kinds of server have.
-var descriptions = mustParse(
+var descriptions = known(
 	"GET /api/ps", "GET /api/version", "GET /version", "GET /v1/audio/voices", "GET /v1/audio/models", "GET /v2",
 	"POST /v2/repository/index",
 )
 
 // sessions are the WebSockets and gRPC streams that have all of their state in their connection.
-var sessions = mustParse(
+var sessions = known(
 	"GET /v1/realtime", "GET /v1/audio/speech/stream", oip+"ModelStreamInfer", torchServe+"StreamPredictions",
 )
 
 // modelInMessage are the gRPC methods whose request has a model's name in field 1.
-var modelInMessage = mustParse(
+var modelInMessage = known(
 	oip+"ModelInfer", oip+"ModelStreamInfer", oip+"ModelMetadata", oip+"ModelConfig", oip+"ModelReady",
 	oip+"ModelStatistics", torchServe+"Predictions", torchServe+"StreamPredictions", torchServe+"StreamPredictions2",
 )
 
 // page are the static files of llama.cpp's web page.
-var page = mustParse("GET /", "GET /index.html", "GET /bundle.js", "GET /bundle.css", "GET /_app/**")
+var page = known("GET /", "GET /index.html", "GET /bundle.js", "GET /bundle.css", "GET /_app/**")
 
 // health are the requests with which load balancers and clients check that inference is available.
-var health = mustParse(
+var health = known(
 	"GET /health", "GET /v1/health", "GET /ready", "GET /readyz", "GET /liveness", "GET /ping", "POST /ping",
 	"GET /v2/health/live", "GET /v2/health/ready",
 	"GET /v2/models/*/ready", "GET /v2/models/*/versions/*/ready",
@@ -160,7 +160,7 @@ func MayBeKnown(method, path string) bool {
 }
 
 // unguarded are the allowed routes on which vLLM does not check its API key.
-var unguarded = mustParse("/invocations", "/score", "/rerank", "/pooling", "/classify", "/tokenize", "/detokenize",
+var unguarded = known("/invocations", "/score", "/rerank", "/pooling", "/classify", "/tokenize", "/detokenize",
 	"/generative_scoring")
 
 // Unguarded reports whether a server may run a request without checking its API key.

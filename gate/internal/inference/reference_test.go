@@ -4,6 +4,7 @@ package inference
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -26,9 +27,9 @@ func TestReferenceDocs(t *testing.T) {
 		section("The web page of llama.cpp", "With the preset `llamacpp`, these need no key.", page))
 }
 
-func section(title, intro string, rules Rules) string {
+func section(title, intro string, paths knownPaths) string {
 	var lines []string
-	for _, r := range rules {
+	for _, r := range slices.Concat(slices.Collect(maps.Values(paths))...) {
 		lines = append(lines, fmt.Sprintf("%-4s /%s\n", r.method, strings.Join(r.segments, "/")))
 	}
 	slices.Sort(lines)

@@ -4,6 +4,7 @@ package inference
 
 import (
 	"fmt"
+	"iter"
 	"net/http"
 	"slices"
 	"strings"
@@ -55,28 +56,20 @@ func parseRule(pattern string) (_ rule, ok bool) {
 	return rule{method: method, segments: segments}, true
 }
 
-func mustParse(patterns ...string) Rules {
-	rules, err := Parse(patterns...)
-	if err != nil {
-		panic(err)
-	}
-	return rules
-}
-
 // Matches reports whether a request matches a rule however a server reads its path, or is the
 // preflight of one that may.
 func (rules Rules) Matches(method, path string) bool { return rules.Specificity(method, path) > 0 }
 
 // MatchesByWildcard is Matches for the rules that have a wildcard, which may stand for an ID.
 func (rules Rules) MatchesByWildcard(method, path string) bool {
-	return slices.ContainsFunc(rules.covering(method, path), rule.hasWildcard)
+	return slices.ContainsFunc(slices.Collect(rules.covering(method, path)), rule.hasWildcard)
 }
 
 // Specificity is 0 if no rule matches a request. Otherwise it grows with the literal segments of
 // the best rule that does, and among equals is higher if that rule has a method.
 func (rules Rules) Specificity(method, path string) int {
 	best := 0
-	for _, r := range rules.covering(method, path) {
+	for r := range rules.covering(method, path) {
 		specificity := 1 + 2*r.literals()
 		if r.method != "" {
 			specificity++
@@ -86,18 +79,19 @@ func (rules Rules) Specificity(method, path string) int {
 	return best
 }
 
-// covering returns the rules that a request matches as it is written, and in each other reading.
-func (rules Rules) covering(method, path string) (covering Rules) {
-	if len(rules) == 0 || !strings.HasPrefix(path, "/") {
-		return nil
-	}
-	written := segmentsOf(path)
-	for _, r := range rules {
-		if r.matchAnyEnding(method, written) && r.contains(method, path) {
-			covering = append(covering, r)
+// covering yields the rules that a request matches as it is written, and in each other reading.
+func (rules Rules) covering(method, path string) iter.Seq[rule] {
+	return func(yield func(rule) bool) {
+		if len(rules) == 0 || !strings.HasPrefix(path, "/") {
+			return
+		}
+		written := segmentsOf(path)
+		for _, r := range rules {
+			if r.matchAnyEnding(method, written) && r.contains(method, path) && !yield(r) {
+				return
+			}
 		}
 	}
-	return covering
 }
 
 // contains reports whether no server can read a matching path as one outside the rule.
@@ -126,12 +120,6 @@ func (rules Rules) Denies(method, path string) bool {
 		matches := func(r rule) bool { return r.matchAnyEnding(method, segments) }
 		return slices.Contains(segments, "..") || slices.ContainsFunc(rules, matches)
 	})
-}
-
-// match is for the known APIs, whose paths match only in their plain spelling.
-func (rules Rules) match(method, path string) bool {
-	segments, plain := splitPlain(path)
-	return plain && slices.ContainsFunc(rules, func(r rule) bool { return r.match(method, segments) })
 }
 
 // matchAnyEnding is match with or without a final slash. Servers redirect from one to the other.

@@ -6,6 +6,7 @@ package jsonscan
 
 import (
 	"bytes"
+	"encoding/binary"
 	"fmt"
 	"unsafe"
 
@@ -107,6 +108,10 @@ func (s *Scanner) Scan(p []byte) error {
 				s.depth--
 				s.done = s.depth == 0
 			}
+		default:
+			if s.depth > 1 {
+				i += skipNumbers(p[i+1:])
+			}
 		}
 	}
 	if !s.done {
@@ -155,6 +160,25 @@ func (s *Scanner) skipString(p []byte) (n int) {
 		if closed && !s.escaped {
 			s.inString = false
 			return n + 1
+		}
+	}
+	return n
+}
+
+// skipNumbers returns how many bytes at the start of p certainly have no bracket, brace, quote or
+// zero. A tensor is mostly such bytes, so it tests eight at a time.
+func skipNumbers(p []byte) (n int) {
+	const (
+		each = 0x0101010101010101
+		// letterBit is set in letters, brackets and braces, and in no digit or separator.
+		letterBit = 0x40 * each
+		highBit   = 0x80 * each
+	)
+	hasZero := func(word uint64) bool { return (word-each)&^word&highBit != 0 }
+	for ; n+8 <= len(p); n += 8 {
+		word := binary.LittleEndian.Uint64(p[n:])
+		if word&letterBit != 0 || hasZero(word) || hasZero(word^('"'*each)) {
+			break
 		}
 	}
 	return n

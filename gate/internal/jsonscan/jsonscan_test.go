@@ -39,6 +39,7 @@ func FuzzScanner(f *testing.F) {
 		`[{"a":1}]`,
 		`"a"`,
 		` { "a" : 1 , "b":{"a":[1,"]}"]},"c\"":"\\","a":"\\\",:" } `,
+		`{"a":[[1.25, -2.5, 3e7, 4.125],[12345678,123456789,1234567890]],"b":[1234567890123,"],", 1234567890123]}`,
 		`{"a":"` + strings.Repeat(`\\`, 9) + `","":null}`,
 	} {
 		f.Add(seed)
@@ -71,4 +72,20 @@ func FuzzScanner(f *testing.F) {
 			}
 		}
 	})
+}
+
+func TestSkipNumbers_StopsBeforeEachDelimiter(t *testing.T) {
+	const numbers = "-0.125, 1024,\n\t33.5, 7, 6.000001"
+	if got := skipNumbers([]byte(numbers)); got != len(numbers)/8*8 {
+		t.Errorf("it skips %d bytes of %d", got, len(numbers))
+	}
+	for _, delimiter := range []byte("\"[]{}\x00") {
+		for at := range len(numbers) {
+			text := []byte(numbers)
+			text[at] = delimiter
+			if got := skipNumbers(text); got > at {
+				t.Errorf("it skips %d bytes of %q", got, text)
+			}
+		}
+	}
 }

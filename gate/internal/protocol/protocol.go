@@ -10,9 +10,7 @@ import (
 	"encoding/hex"
 	"maps"
 	"net/http"
-	"net/url"
 	"strconv"
-	"strings"
 	"time"
 )
 
@@ -158,79 +156,28 @@ func ProcessID(pass string) string {
 func IsGateHeader(name string) bool { return HasNamePrefix(name, "x-ha-") }
 
 // HasNamePrefix ignores case and treats '_' as '-', as servers do that pass headers on as
-// variables.
+// variables. prefix is in lowercase.
 func HasNamePrefix(name, prefix string) bool {
-	return len(name) >= len(prefix) && strings.EqualFold(strings.ReplaceAll(name[:len(prefix)], "_", "-"), prefix)
+	if len(name) < len(prefix) {
+		return false
+	}
+	for i, c := range []byte(name[:len(prefix)]) {
+		switch {
+		case c == '_':
+			c = '-'
+		case 'A' <= c && c <= 'Z':
+			c += 'a' - 'A'
+		}
+		if c != prefix[i] {
+			return false
+		}
+	}
+	return true
 }
 
 // DropGateHeaders removes the headers of gates.
 func DropGateHeaders(h http.Header) {
 	maps.DeleteFunc(h, func(name string, _ []string) bool { return IsGateHeader(name) })
-}
-
-// Placement is what the client's gate asks of the gate at a server.
-type Placement struct {
-	// Limit is the number of running requests at which to refuse this one, or 0 for none.
-	Limit int
-	// Model is the version that the server must have.
-	Model string
-	// Second is the node whose cache to warm, or empty.
-	Second string
-	// Conversation identifies a request with a prompt that is worth caching, and is otherwise
-	// empty.
-	Conversation string
-	// Waited is set if the request has waited in its gate's queue. Gate is the sender's node, as
-	// ReadPlacement finds it.
-	Waited bool
-	Gate   string
-	// WantsLoad asks for HeaderLoad.
-	WantsLoad bool
-	// Yields is set if the request has less than the default priority. Release 0.5.0 does not send it.
-	Yields bool
-	// Clients is how many clients were waiting at the sender when the request got its slot. Release
-	// 0.5.0 does not send it.
-	Clients int
-}
-
-// Encode returns the value of HeaderBalance. gate is the sender's node.
-func (p Placement) Encode(gate string) string {
-	query := url.Values{"limit": {strconv.Itoa(p.Limit)}, "model": {p.Model}, "second": {p.Second}, "gate": {gate}}
-	if p.Waited { // it takes any free slot, so the server must not turn its conversation away
-		query.Set("waited", "1")
-	} else {
-		query.Set("conversation", p.Conversation)
-	}
-	if p.WantsLoad {
-		query.Set("load", "1")
-	}
-	if p.Yields {
-		query.Set("yields", "1")
-	}
-	if p.Clients > 0 {
-		query.Set("clients", strconv.Itoa(p.Clients))
-	}
-	return query.Encode()
-}
-
-// ReadPlacement returns the placement in a request's headers, or nil.
-func ReadPlacement(h http.Header) *Placement {
-	query, _ := url.ParseQuery(h.Get(HeaderBalance))
-	if len(query) == 0 {
-		return nil
-	}
-	limit, _ := strconv.Atoi(query.Get("limit"))
-	clients, _ := strconv.ParseUint(query.Get("clients"), 10, 16) // 0 if it is missing
-	return &Placement{
-		Limit:        limit,
-		Model:        query.Get("model"),
-		Second:       query.Get("second"),
-		Conversation: query.Get("conversation"),
-		Waited:       query.Has("waited"),
-		Gate:         query.Get("gate"),
-		WantsLoad:    query.Has("load"),
-		Yields:       query.Has("yields"),
-		Clients:      int(clients),
-	}
 }
 
 // SuccessorSuffix turns a node's name into that of the process that replaces it, which a retiring

@@ -91,6 +91,9 @@ type Fields struct {
 // NewFields returns the Fields for a body with that Content-Type.
 func NewFields(contentType string) *Fields {
 	f := new(Fields)
+	if contentType == "application/json" {
+		return f
+	}
 	kind, params, _ := mime.ParseMediaType(contentType) // servers take JSON under any type
 	if kind == "multipart/form-data" {
 		f.form = newFormScanner(params["boundary"])

@@ -21,6 +21,17 @@ const (
 
 // Report describes the local server to the gates that balance over it. s may be nil.
 func (s *Server) Report() balance.Report {
+	report := s.reportWithoutPace()
+	if s != nil {
+		s.slots.mu.Lock()
+		defer s.slots.mu.Unlock()
+		report.Pace = s.slots.meter.Pace(time.Now())
+	}
+	return report
+}
+
+// reportWithoutPace leaves out the medians, which cost too much for each request. s may be nil.
+func (s *Server) reportWithoutPace() balance.Report {
 	if s == nil {
 		return balance.Report{}
 	}
@@ -44,12 +55,11 @@ func (s *Server) Report() balance.Report {
 	report.Queued = waitingOf(report.Running, status)
 	report.Draining = s.demoting() || status.Isolated || s.slots.withdrawn.Load() > 0
 	report.Accepting = s.Ready() && !report.Draining && s.slots.cordoned.Load() == 0
-	s.addModels(&report)
+	s.addModels(&report, status)
 
 	// Add the measurements.
 	s.slots.mu.Lock()
 	defer s.slots.mu.Unlock()
-	report.Pace = s.slots.meter.Pace(now)
 	report.Window = s.declaredCapacity()
 	report.PeakRunning = max(s.slots.window.PeakRunning, status.Running)
 	report.Shared = s.slots.senders.Besides(exchange.LocalGate, now)
@@ -67,11 +77,10 @@ func (s *Server) Report() balance.Report {
 }
 
 // addModels adds to a report what the server can serve, and its part in a rollout.
-func (s *Server) addModels(report *balance.Report) {
+func (s *Server) addModels(report *balance.Report, status InstanceStatus) {
 	if offer := s.offer.Load(); offer != nil {
 		report.Offer = *offer
 	}
-	status := s.status()
 	report.Incoming = status.Incoming // whether a rollout is moving the group to this server's version
 	if status.Reverting {
 		report.Weight /= revertingPenalty

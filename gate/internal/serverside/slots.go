@@ -151,7 +151,7 @@ func (s *Server) hasRoom(gate string, placement *protocol.Placement, running int
 //
 // hasAdapters reports whether the pool serves adapters. It is nil without a pool.
 func (s *Server) LimitApp(request *exchange.Exchange, hasAdapters func() bool) *protocol.Failure {
-	report := s.Report()
+	report := s.reportWithoutPace()
 	placement := request.From.Placement
 
 	// Drop a window that does not apply: a learned one while no other gate competes, and any in a
