@@ -15,7 +15,8 @@ import (
 	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
-// ServeHTTP implements http.Handler. Unless it calls an endpoint, a request passes these stages:
+// ServeHTTP implements http.Handler. Unless it calls an endpoint or is shed, a request passes these
+// stages:
 //
 //  1. open gives it a role and a route.
 //  2. The checks of that role classify the request, and may refuse it.
@@ -33,6 +34,10 @@ func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func (g *Gate) serve(w http.ResponseWriter, original *http.Request, from handover) *handover {
 	app := appRequestOf(&g.cfg, g.pass, original)
 	if g.serveEndpoint(w, original, app) {
+		return nil
+	}
+	if g.shared.Pacer.Backlog.IsFull() {
+		g.shed(w, original, roleOf(original, app))
 		return nil
 	}
 	originalQuery := original.URL.RawQuery // the checks may change it

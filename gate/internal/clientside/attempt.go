@@ -238,7 +238,7 @@ func (g *Gate) sendToGate(call *call, node string, req *http.Request) (*http.Res
 	if g.cfg.IsApp {
 		req.Header.Set(protocol.HeaderPrefilled, strconv.Itoa(call.stream.prefilled()))
 	}
-	res, err := g.cfg.Peers.For(call.GRPC).RoundTrip(req)
+	res, err := g.cfg.Peers.Forward(req, call.GRPC)
 	if err != nil {
 		return nil, upstream.Failure(err)
 	}
@@ -258,6 +258,8 @@ func (g *Gate) sendToGate(call *call, node string, req *http.Request) (*http.Res
 	case g.cfg.IsApp && failure.Kind == protocol.KindNoAppGates:
 		failure.Reason = "node " + node +
 			" runs hastate 0.3.0 or older, which does not support application gates: upgrade it"
+	case failure.Kind == protocol.KindOverloaded && !call.resuming():
+		failure = protocol.Overloaded(node) // a retry would add to the load
 	case failure.Kind == protocol.KindPrimaryOnly:
 		// A member of release 0.5.0 requires the lease for more requests, such as large uploads.
 		call.primaryOnly = true

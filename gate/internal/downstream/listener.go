@@ -9,12 +9,17 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/hastate/hastate/internal/cluster/vip"
 )
+
+// acceptsPerTurn is how many connections are accepted before other goroutines run. Thousands of TLS
+// handshakes at once would delay the renewal of a lease.
+const acceptsPerTurn = 16
 
 // listener limits the open connections. Others wait in the kernel, so nothing that their clients
 // have sent is lost.
@@ -27,6 +32,7 @@ type listener struct {
 	close     context.CancelFunc
 	// address may be nil.
 	address *vip.Address
+	accepts atomic.Int64
 
 	// mu guards open.
 	mu   sync.Mutex
@@ -64,6 +70,9 @@ func (l *listener) Accept() (net.Conn, error) {
 	case l.slots <- struct{}{}:
 	case <-l.listening.Done():
 		return nil, net.ErrClosed
+	}
+	if l.accepts.Add(1)%acceptsPerTurn == 0 {
+		runtime.Gosched()
 	}
 	conn, err := l.Listener.Accept()
 	if err != nil {

@@ -24,6 +24,8 @@ const (
 	KindYielded Kind = "yielded"
 	// KindPrimaryOnly means that a member lets an application gate's request run only under the lease.
 	KindPrimaryOnly Kind = "primary-only"
+	// KindOverloaded means that the gate gets more requests than its CPU can carry.
+	KindOverloaded Kind = "overloaded"
 	// KindNoAppGates is how a member of release 0.3.0 or older refuses an application gate.
 	KindNoAppGates Kind = "no-application-gates"
 )
@@ -124,6 +126,17 @@ func UnavailableIf(yes bool, reason string) *Failure {
 // Refuse returns a failure that the other gate acts on.
 func Refuse(refusal, reason string) *Failure {
 	return &Failure{Status: http.StatusServiceUnavailable, Refusal: refusal, Reason: reason}
+}
+
+// Overloaded returns the failure with which a gate sheds a request.
+func Overloaded(node string) *Failure {
+	return &Failure{
+		Status:     http.StatusTooManyRequests,
+		Final:      true,
+		Kind:       KindOverloaded,
+		RetryAfter: time.Second,
+		Reason:     "the gate of " + node + " gets more requests than its CPU can carry",
+	}
 }
 
 // BadRequest returns err as a failure with status 400.

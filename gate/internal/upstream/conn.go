@@ -6,6 +6,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"io"
 	"net"
 	"net/http"
 	"net/url"
@@ -14,6 +15,7 @@ import (
 	"sync/atomic"
 	"syscall"
 
+	"github.com/hastate/hastate/gate/internal/buffer"
 	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/internal/base/sockets"
 )
@@ -62,6 +64,15 @@ func (c *http1Conn) Write(p []byte) (int, error) {
 	return n, err
 }
 
+var copyBuffers buffer.CopyPool
+
+// ReadFrom implements io.ReaderFrom. Without it, http.Transport allocates a buffer for each upload.
+func (c *http1Conn) ReadFrom(body io.Reader) (int64, error) {
+	space := copyBuffers.Get()
+	defer copyBuffers.Put(space)
+	return io.CopyBuffer(struct{ io.Writer }{c}, body, space)
+}
+
 // Close implements net.Conn.
 func (c *http1Conn) Close() error {
 	c.closeOnce.Do(func() { close(c.closed) })
@@ -75,8 +86,14 @@ func closesAfter(res *http.Response) bool {
 	return res.Header["Keep-Alive"] != nil && dialect.SSE.Frames(res)
 }
 
-// delivery tracks one call of RoundTrip. It belongs to the goroutine of that call.
+// delivery tracks one call of RoundTrip. It belongs to the goroutine of that call, except that its
+// dials read takesTurns and needsConn.
 type delivery struct {
+	// takesTurns is set if maxDials applies.
+	takesTurns bool
+	// needsConn is set while the request waits for a connection.
+	needsConn atomic.Bool
+
 	connected bool
 	// conn is the latest connection, nil for HTTP/2; before is what earlier requests wrote to it.
 	conn   *http1Conn

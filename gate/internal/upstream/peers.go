@@ -34,6 +34,8 @@ type Peers struct {
 	// sockets has a sockets.Monitored key for each HTTP/1.1 connection, and some closed ones. The
 	// value is its node.
 	sockets sync.Map
+	// dials has a channel for each node, with a token for each dial that counts against maxDials.
+	dials sync.Map
 	// silentNodes had a silent connection in the last round of Run. It may be nil.
 	silentNodes atomic.Pointer[map[string]bool]
 	// timedOut has the time.Time of the latest NoteTimeout for each node, until that is too old.
@@ -73,6 +75,13 @@ func (p *Peers) dialer(alpn string, limit time.Duration) dialFunc {
 		if !ok {
 			return nil, &net.OpError{Op: "dial", Net: network, Err: errors.New("unknown peer gate")}
 		}
+
+		done, err := p.awaitDialTurn(ctx, node)
+		if err != nil {
+			return nil, err
+		}
+		defer done()
+
 		conn, err := dialSocket(ctx, dialer, peer.Address)
 		if w, ok := conn.(sockets.Monitored); ok && limit == 0 {
 			p.sockets.Store(w, node)

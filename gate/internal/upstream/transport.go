@@ -62,8 +62,14 @@ type Transport struct{ *http.Transport }
 
 // RoundTrip reports the failure of a request of which nothing was sent as a dial error.
 func (t Transport) RoundTrip(r *http.Request) (*http.Response, error) {
-	d := new(delivery)
-	trace := &httptrace.ClientTrace{GotConn: func(info httptrace.GotConnInfo) {
+	return t.deliver(r, new(delivery))
+}
+
+func (t Transport) deliver(r *http.Request, d *delivery) (*http.Response, error) {
+	defer d.needsConn.Store(false)
+	trace := &httptrace.ClientTrace{GetConn: func(string) { d.needsConn.Store(true) }}
+	trace.GotConn = func(info httptrace.GotConnInfo) {
+		d.needsConn.Store(false)
 		d.connected = true
 		d.conn, _ = info.Conn.(*http1Conn)
 		if d.conn != nil {
@@ -75,7 +81,7 @@ func (t Transport) RoundTrip(r *http.Request) (*http.Response, error) {
 			d.before = d.conn.written.Load()
 			d.conn.uploading.Store(r.ContentLength != 0 && r.Header.Get("Upgrade") == "")
 		}
-	}}
+	}
 	res, err := t.Transport.RoundTrip(r.WithContext(
 		httptrace.WithClientTrace(context.WithValue(r.Context(), deliveryKey{}, d), trace),
 	))
