@@ -36,7 +36,7 @@ func (g *Gate) serve(w http.ResponseWriter, original *http.Request, from handove
 	if g.serveEndpoint(w, original, app) {
 		return nil
 	}
-	if g.shared.Pacer.Backlog.IsFull() {
+	if g.mustShed(original) {
 		g.shed(w, original, roleOf(original, app))
 		return nil
 	}
@@ -44,7 +44,7 @@ func (g *Gate) serve(w http.ResponseWriter, original *http.Request, from handove
 
 	call, r := g.open(w, original, app)
 	call.takeOver(from)
-	g.shared.Pacer.Wait(g.requests.Load())
+	g.shared.Pacer.Admit(g.requests.Load())
 
 	// The reverse proxy panics to cut a response, which leaves complete unset.
 	complete := false

@@ -3,6 +3,9 @@
 package gate_test
 
 import (
+	"fmt"
+	"io"
+	"net"
 	"net/http"
 	"strings"
 	"testing"
@@ -12,20 +15,20 @@ import (
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/gatetest"
+	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
-// overload fills the backlogs of gates for a minute. The returned function empties them.
+// overload fills the backlogs of gates. The returned function empties them.
 func overload(nodes ...*gatetest.Node) (end func()) {
 	each := func(change func(*exchange.Backlog)) {
 		for _, node := range nodes {
-			for range exchange.MaxBacklog {
+			for range exchange.MaxBacklog + exchange.MaxBurst {
 				change(&node.Shared.Pacer.Backlog)
 			}
 		}
 	}
 	each((*exchange.Backlog).Enter)
-	wait.Elapse(time.Minute)
 	return func() { each((*exchange.Backlog).Leave) }
 }
 
@@ -52,29 +55,51 @@ func TestShed_TheClientGets429AtOnce(t *testing.T) {
 			f.t.Errorf("it has reached %v", seen)
 		}
 
-		var counts []string
-		for _, node := range f.nodes {
-			counts = append(counts, node.Counts("hastate_gate_rejections_total"))
-		}
-		if got := strings.Join(counts, ""); got != "overload 1" {
-			f.t.Errorf("the rejections are %q", got)
-		}
+		f.expect("GET /health", "", "200")
 
 		end()
 		f.expect(embed, forChat, "200")
 	})
 }
 
-func TestShed_AServersGateStaysInThePool(t *testing.T) {
+func TestShed_AnotherServerTakesTheRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		nodes := gatetest.NewPool(t, gate.BalanceSpill, nil)
 		defer overload(nodes[0])()
-		entry := nodes[1]
-		expectShed(t, entry)
-
-		pool := entry.Pool()
-		if len(pool) != len(nodes) {
+		entry := nodes[2]
+		if res, text := gatetest.Ask(t, entry, "POST", "/v1/embeddings", forChat); res.StatusCode != http.StatusOK {
+			t.Errorf("got %d %s", res.StatusCode, text)
+		}
+		if got := nodes[0].Counts("hastate_gate_rejections_total"); got != "overload 1" {
+			t.Errorf("the rejections are %q", got)
+		}
+		if pool := entry.Pool(); len(pool) != len(nodes) {
 			t.Errorf("the pool is %+v", pool)
+		}
+	})
+}
+
+// Some clients read the response only when they have sent all of the request.
+func TestShed_AnUploadCanBeSentToItsEnd(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node := gatetest.NewPool(t, gate.BalanceSpill, nil)[0]
+		defer overload(node)()
+		conn, err := sockets.Dial(t.Context(), new(net.Dialer), node.Address)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+
+		const parts, part = 5, 1 << 20
+		fmt.Fprintf(conn, "POST /v1/embeddings HTTP/1.1\r\nHost: gate\r\nContent-Length: %d\r\n\r\n", parts*part)
+		for range parts {
+			wait.Elapse(time.Second)
+			if _, err := conn.Write(make([]byte, part)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if response, _ := io.ReadAll(conn); !strings.HasPrefix(string(response), "HTTP/1.1 429") {
+			t.Errorf("got %q", response)
 		}
 	})
 }

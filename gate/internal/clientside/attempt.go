@@ -259,7 +259,11 @@ func (g *Gate) sendToGate(call *call, node string, req *http.Request) (*http.Res
 		failure.Reason = "node " + node +
 			" runs hastate 0.3.0 or older, which does not support application gates: upgrade it"
 	case failure.Kind == protocol.KindOverloaded && !call.resuming():
-		failure = protocol.Overloaded(node) // a retry would add to the load
+		// Another server's gate may have room. More attempts than that would only add to the load.
+		if call.wasShed {
+			failure = protocol.Overloaded("the gate of node " + node)
+		}
+		call.wasShed = true
 	case failure.Kind == protocol.KindPrimaryOnly:
 		// A member of release 0.5.0 requires the lease for more requests, such as large uploads.
 		call.primaryOnly = true

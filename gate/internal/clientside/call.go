@@ -34,6 +34,8 @@ type call struct {
 	balancing *balanceState
 	// primaryOnly is set once a member has refused to serve the request without the lease.
 	primaryOnly bool
+	// wasShed is set once a gate that is short of CPU has refused the request.
+	wasShed bool
 
 	// budget decides whether the request may run again. A second attempt uses its parent's.
 	budget attempts.Budget

@@ -5,7 +5,6 @@ package exchange
 import (
 	"runtime"
 	"sync"
-	"time"
 )
 
 const (
@@ -15,8 +14,9 @@ const (
 	// MaxBacklog is how many requests wait for their turn at an overloaded gate. A batch with fewer
 	// workers is never refused.
 	MaxBacklog = 1024
-	// burstTime is for how long any number may wait.
-	burstTime = 2 * time.Second
+	// MaxBurst is how many more may join a backlog of that size before the gate counts as overloaded.
+	// It is the default limit of requests in progress.
+	MaxBurst = 16384
 )
 
 // Pacer slows the start of requests while the process is short of CPU.
@@ -29,27 +29,35 @@ type Pacer struct {
 	turn    sync.Mutex
 }
 
+// Admit is Wait for a new request, which counts in the backlog meanwhile.
+func (p *Pacer) Admit(competing int64) {
+	if competing <= unpacedRequests {
+		return
+	}
+	p.Backlog.Enter()
+	defer p.Backlog.Leave()
+	p.Wait(competing)
+}
+
 // Wait lets one request at a time go to the back of the run queue, and returns when it has reached
 // the front. competing is how many requests may want to run now.
 func (p *Pacer) Wait(competing int64) {
 	if competing <= unpacedRequests {
 		return
 	}
-	p.Backlog.Enter()
-	defer p.Backlog.Leave()
-
 	p.turn.Lock()
 	defer p.turn.Unlock()
 	runtime.Gosched()
 }
 
-// Backlog counts the requests that wait for their turn.
+// Backlog counts the new requests that wait for their turn.
 type Backlog struct {
 	// mu guards the fields below.
 	mu      sync.Mutex
 	waiting int
-	// longSince is when MaxBacklog was reached. It is zero once half of that is left.
-	longSince time.Time
+	// burst counts those that have entered since MaxBacklog was reached. It is 0 once half of that
+	// is left.
+	burst int
 }
 
 // Enter counts a request that begins to wait.
@@ -57,8 +65,8 @@ func (b *Backlog) Enter() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.waiting++
-	if b.waiting >= MaxBacklog && b.longSince.IsZero() {
-		b.longSince = time.Now()
+	if b.waiting > MaxBacklog || b.burst > 0 {
+		b.burst++
 	}
 }
 
@@ -68,14 +76,14 @@ func (b *Backlog) Leave() {
 	defer b.mu.Unlock()
 	b.waiting--
 	if b.waiting <= MaxBacklog/2 {
-		b.longSince = time.Time{}
+		b.burst = 0
 	}
 }
 
-// IsFull reports whether a new request should be refused: too many wait, and that has lasted longer
-// than a burst.
+// IsFull reports whether a new request should be refused: too many wait, and more have come than in
+// a burst.
 func (b *Backlog) IsFull() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.waiting >= MaxBacklog && time.Since(b.longSince) >= burstTime
+	return b.waiting >= MaxBacklog && b.burst >= MaxBurst
 }

@@ -2,36 +2,31 @@
 
 package exchange
 
-import (
-	"testing"
-	"testing/synctest"
-	"time"
-
-	"github.com/hastate/hastate/internal/testutil/wait"
-)
+import "testing"
 
 func TestBacklog_IsFullOnlyAfterABurst(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var backlog Backlog
-		expect := func(what string, waiting int, after time.Duration, full bool) {
-			t.Helper()
-			for backlog.waiting < waiting {
-				backlog.Enter()
-			}
-			for backlog.waiting > waiting {
-				backlog.Leave()
-			}
-			wait.Elapse(after)
-			if backlog.IsFull() != full {
-				t.Errorf("%s: full is %v", what, !full)
-			}
+	var backlog Backlog
+	expect := func(what string, waiting, replaced int, full bool) {
+		t.Helper()
+		for backlog.waiting < waiting {
+			backlog.Enter()
 		}
-		expect("a batch with fewer workers", MaxBacklog-1, time.Hour, false)
-		expect("a burst", 10*MaxBacklog, burstTime-time.Millisecond, false)
-		expect("it lasts", 10*MaxBacklog, time.Millisecond, true)
-		expect("one has had its turn", MaxBacklog-1, 0, false)
-		expect("another takes its place", MaxBacklog, 0, true)
-		expect("the overload ends", MaxBacklog/2, 0, false)
-		expect("the next burst", 10*MaxBacklog, time.Second, false)
-	})
+		for backlog.waiting > waiting {
+			backlog.Leave()
+		}
+		for range replaced {
+			backlog.Leave()
+			backlog.Enter()
+		}
+		if backlog.IsFull() != full {
+			t.Errorf("%s: full is %v", what, !full)
+		}
+	}
+	expect("a batch with few workers", MaxBacklog, 10*MaxBurst, false)
+	expect("a burst", MaxBurst, 0, false)
+	expect("it goes on", MaxBurst, MaxBacklog, true)
+	expect("there is room", MaxBacklog-1, 0, false)
+	expect("another takes it", MaxBacklog, 0, true)
+	expect("the overload ends", MaxBacklog/2, 0, false)
+	expect("the next burst", MaxBurst, 0, false)
 }

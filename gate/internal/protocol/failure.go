@@ -128,14 +128,15 @@ func Refuse(refusal, reason string) *Failure {
 	return &Failure{Status: http.StatusServiceUnavailable, Refusal: refusal, Reason: reason}
 }
 
-// Overloaded returns the failure with which a gate sheds a request.
-func Overloaded(node string) *Failure {
+// Overloaded returns the failure with which a gate sheds a request. gate describes it.
+func Overloaded(gate string) *Failure {
 	return &Failure{
 		Status:     http.StatusTooManyRequests,
 		Final:      true,
 		Kind:       KindOverloaded,
+		Code:       "gate_overloaded",
 		RetryAfter: time.Second,
-		Reason:     "the gate of " + node + " gets more requests than its CPU can carry",
+		Reason:     gate + " gets more requests than its CPU can carry",
 	}
 }
 
