@@ -5,10 +5,12 @@ package node
 import (
 	"context"
 	"fmt"
+	"sync"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/process/ranklink"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/transport"
@@ -32,7 +34,23 @@ func (s *rankServer) OrderRank(ctx context.Context, order *pb.OrderRankRequest) 
 func (n *Node) connectRank(ctx context.Context) {
 	n.ranks.rank = ranklink.FromContext(ctx)
 	if n.ranks.rank != nil {
-		n.ranks.rank.Connect(ranklink.Node{Order: n.orderRank, Drain: n.Drain})
+		n.ranks.rank.Connect(ranklink.Node{Order: n.orderRank, Drain: n.Drain, HandOver: n.handOverServer})
+	}
+}
+
+// handOverServer implements ranklink.Node.HandOver. The node of a head has one instance.
+func (n *Node) handOverServer() (resume func()) {
+	ctx, cancel := context.WithTimeout(context.Background(), n.leaveTimeout())
+	defer cancel()
+	group := n.cfg.Instances[0].Group
+	var restore func()
+	var balanced sync.WaitGroup
+	balanced.Go(func() { restore = requests{gate: n.gate, group: group}.Withdraw(ctx, n.stopDrain(group)) })
+	n.handOff(ctx, n.stopDrain, election.ReasonStopping)
+	balanced.Wait()
+	return func() {
+		restore()
+		n.holders[group].Rejoin(context.Background())
 	}
 }
 

@@ -250,7 +250,7 @@ func (s *server) vacateWorker(ctx context.Context, cause error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.vacateTimeout)
 	defer cancel()
-	if _, err := s.Vacate(ctx); err != nil {
+	if err := s.VacateToStop(ctx); err != nil {
 		s.log.Warn("stopping the rank anyway", "reason", err)
 	}
 }

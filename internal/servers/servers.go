@@ -123,10 +123,16 @@ type RankSettings struct {
 	Flags []string
 	// RankFlag is the one of them that differs between the hosts.
 	RankFlag string
+	// HeadFlag is the one with the address of rank 0.
+	HeadFlag string
 	// WorkerFlags are for all ranks but the first.
 	WorkerFlags []string
 	// AddressVariable sets the address at which the other ranks reach one.
 	AddressVariable string
+	// HeadOnlyFlag is a count that must be 0 on a worker.
+	HeadOnlyFlag string
+	// UnfitLauncher is one of Launchers that cannot start a worker.
+	UnfitLauncher string
 }
 
 // PortSettings names the flags or variables that move a server's ports. That for gRPC is in
@@ -175,6 +181,8 @@ var table = []Kind{
 					"--master-addr", "{head}", "--master-port", "{head_port}",
 				},
 				RankFlag: "--node-rank", WorkerFlags: []string{"--headless"}, AddressVariable: "VLLM_HOST_IP",
+				HeadFlag: "--master-addr", HeadOnlyFlag: "--api-server-count",
+				UnfitLauncher: "vllm.entrypoints.openai.api_server",
 			},
 		},
 	},
@@ -205,6 +213,7 @@ var table = []Kind{
 				},
 				RankFlag:        "--node-rank",
 				AddressVariable: "SGLANG_HOST_IP",
+				HeadFlag:        "--dist-init-addr",
 			},
 		},
 	},

@@ -25,11 +25,11 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// buildFakeRank returns a program named vllm that imitates its ranks.
-func buildFakeRank(t *testing.T) string {
+// fakeVLLM returns a program named vllm that imitates its ranks.
+func fakeVLLM(t *testing.T) string {
 	path := filepath.Join(t.TempDir(), "vllm")
-	if r := runProgram(t, nil, "go", "build", "-buildvcs=false", "-o", path, "../fakerank"); r.code != 0 {
-		t.Fatal(r)
+	if err := os.Symlink(filepath.Join(filepath.Dir(enginePath), "fakerank"), path); err != nil {
+		t.Fatal(err)
 	}
 	return path
 }
@@ -60,7 +60,7 @@ models:
     env: {SETTING: first, OLD: "1"}
     node: {child: {crashes: 100}}
     per_host: {%[2]s: {command: %[4]s serve %[5]s}}
-`, at[0], at[1], at[2], buildFakeRank(t), f.weights, strings.Split(addresses(t, 1)[0], ":")[1]))
+`, at[0], at[1], at[2], fakeVLLM(t), f.weights, strings.Split(addresses(t, 1)[0], ":")[1]))
 	for _, host := range at {
 		f.voters = append(f.voters, f.run(filepath.Join(f.dir, host), memdir.New(t)))
 	}
@@ -353,6 +353,9 @@ func TestAcross_StopLeavesNoRank(t *testing.T) {
 	t.Parallel()
 	f := startRankFleet(t)
 	for _, rank := range []int{1, 0} {
+		f.awaitStatus("big serving " + f.at[0] + "-big-1")
+		load := streamGate{client: f.client, url: "https://" + f.at[2] + ":8443", key: f.key}.stream(t, "big", 3, 50)
+		load.await(t, 3)
 		if err := f.nodes[rank].Stop(patience); err != nil {
 			t.Fatal(err)
 		}
@@ -371,5 +374,33 @@ func TestAcross_StopLeavesNoRank(t *testing.T) {
 		}
 		f.startNode(rank)
 		f.awaitServing()
+		load.stop()
+		f.awaitStatus("big serving " + f.at[0] + "-big-1")
+		if history := f.hactl("history", "big"); strings.Contains(history, "server_failed") {
+			t.Errorf("a planned stop counts as a failure:\n%s", history)
+		}
 	}
+}
+
+func TestAcross_StatusNamesALostWorker(t *testing.T) {
+	t.Parallel()
+	f := startRankFleet(t)
+	kill(t, f.nodes[1])
+	f.awaitStatus("the node of rank 1 on " + f.at[1] + " does not respond; ")
+}
+
+func TestAcross_RepairedWorkerEndsACrashLoop(t *testing.T) {
+	t.Parallel()
+	f := newRankFleet(t)
+	f.edit("crashes: 100", "crashes: 1")
+	f.setFile("broken-1", true)
+	f.startNode(0)
+	f.startNode(1)
+	f.awaitStatus("crash loop")
+	f.setFile("broken-1", false)
+	if err := f.nodes[1].Stop(patience); err != nil {
+		t.Fatal(err)
+	}
+	f.startNode(1)
+	f.awaitServing()
 }

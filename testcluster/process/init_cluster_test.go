@@ -43,7 +43,7 @@ var subnets atomic.Int32
 
 // newAddresses returns three loopback addresses that no other test has.
 func newAddresses() []string {
-	subnet := fmt.Sprintf("127.0.%d.", 100+subnets.Add(1))
+	subnet := fmt.Sprintf("127.0.%d.", 100+subnets.Add(1)%150)
 	return []string{subnet + "1", subnet + "2", subnet + "3"}
 }
 

@@ -57,6 +57,7 @@ func run(m *testing.M) int {
 		"github.com/hastate/hastate/cmd/hanode",
 		"github.com/hastate/hastate/cmd/hactl",
 		"github.com/hastate/hastate/examples/fakeengine",
+		"github.com/hastate/hastate/testcluster/fakerank",
 	)
 	if out, err := build.CombinedOutput(); err != nil {
 		fmt.Fprintf(os.Stderr, "build the programs: %v\n%s", err, out)

@@ -47,7 +47,7 @@ var acrossSets = [2][2]int{{1, 2}, {4, 5}}
 var rankUnits = [2]string{"hanode@big-1", "hanode@big-rank1"}
 
 func startAcrossSite(t *testing.T) (*site, *fleetLoad) {
-	s := newSite(t, *packageFile, []int{1, 2, witnessHost, 4, 5}, buildFakeRank(t)+":/opt/vllm")
+	s := newSite(t, *packageFile, []int{1, 2, witnessHost, 4, 5}, fakeVLLM(t)+":/opt/vllm")
 	for _, host := range s.hosts {
 		s.on(host, "for v in v1 v2 v3 broken-1; do mkdir /srv/$v; echo $v >/srv/$v/model.safetensors; done")
 	}

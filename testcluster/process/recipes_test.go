@@ -84,7 +84,7 @@ func TestRecipes(t *testing.T) {
 		"litellm":               litellmPrerequisites,
 		"more-models-than-gpus": ollamaPrerequisites,
 		"one-model-across-hosts": func(t *testing.T) []string {
-			return []string{buildFakeRank(t) + ":/opt/vllm/bin/vllm", readableDir(t) + ":/srv/big"}
+			return []string{fakeVLLM(t) + ":/opt/vllm/bin/vllm", readableDir(t) + ":/srv/big"}
 		},
 	}
 

@@ -75,8 +75,13 @@ func (l *layout) acrossHosts(model Model, at position) (sets [][]*placedHost, er
 		}
 		for _, name := range names {
 			host := l.host(name)
-			if host == nil || host.Witness || slices.Contains(used, host) {
-				return nil, at.item(i).errorf("%s is not in the hosts at the top of the file, or is listed twice", name)
+			switch {
+			case host == nil:
+				return nil, at.item(i).errorf("%s is not in the hosts at the top of the file", name)
+			case host.Witness:
+				return nil, at.item(i).errorf("%s is a witness, which runs no model server: move it to hosts", name)
+			case slices.Contains(used, host):
+				return nil, at.item(i).errorf("%s is listed twice", name)
 			}
 			used = append(used, host)
 		}
@@ -203,6 +208,8 @@ func (s *server) addRankFlags() error {
 	case count != "" && count != strconv.Itoa(len(s.rank.set)):
 		return s.commandAt.errorf("it has --nnodes %s, but across lists %d hosts: remove that flag", count,
 			len(s.rank.set))
+	case ranks.UnfitLauncher != "" && s.launches(ranks.UnfitLauncher):
+		return s.commandAt.errorf("%s cannot run as a worker: use '%s'", ranks.UnfitLauncher, s.kind.Launchers[0])
 	case s.flagValue("--distributed-executor-backend") == "ray":
 		return s.commandAt.errorf("across does not start a Ray cluster: remove --distributed-executor-backend")
 	}
@@ -215,10 +222,49 @@ func (s *server) addRankFlags() error {
 	if s.IsWorker() && !onlyForWorkers {
 		s.addFlags(ranks.WorkerFlags...)
 	}
+	if s.IsWorker() && ranks.HeadOnlyFlag != "" && s.hasAnyFlag(ranks.HeadOnlyFlag) {
+		s.addFlags(ranks.HeadOnlyFlag, "0") // the last one counts
+	}
 	// The server would announce the address of the default route, which the others may not reach.
 	isIP := net.ParseIP(s.RankHost()) != nil
 	if isIP && !strings.Contains(s.line(), ranks.AddressVariable+"=") {
 		s.Env[ranks.AddressVariable] = s.RankHost()
+	}
+	return nil
+}
+
+// checkRankAddresses refuses an address that was written for one host, and that others get too. Their
+// ranks would never meet, or would call the head of another server.
+func (l *layout) checkRankAddresses() error {
+	heads := map[string]*server{}
+	announcers := map[string]*placedHost{}
+	for _, host := range l.hosts {
+		for _, s := range host.servers {
+			if s.rank == nil || !s.takesRankFlags() {
+				continue
+			}
+			ranks := s.kind.Ranks
+			address := hostOf(s.flagValue(ranks.HeadFlag))
+			named := l.host(address)
+			other := heads[s.Group+" "+address]
+			if named != nil && named.ID != s.Head().rank.Host.ID || other != nil && other != s.Head() {
+				return s.commandAt.errorf("%s %s is not the head of %s, which is %s: "+
+					"remove that flag, or give each server its own under per_host",
+					ranks.HeadFlag, address, host.Address, s.Head().RankHost())
+			}
+			heads[s.Group+" "+address] = s.Head()
+
+			own := regexp.MustCompile(`\b` + ranks.AddressVariable + `=([\da-fA-F.:]+)(?: |$)`).
+				FindStringSubmatch(s.line())
+			if own == nil {
+				continue
+			}
+			if first := announcers[own[1]]; first != nil && first != host {
+				return s.commandAt.errorf("%s and %s both have %s=%s: remove it, or give each its own under per_host",
+					first.Address, host.Address, ranks.AddressVariable, own[1])
+			}
+			announcers[own[1]] = host
+		}
 	}
 	return nil
 }
@@ -232,12 +278,18 @@ func (s *server) flagValue(flag string) string {
 }
 
 // rankSign matches what only a rank of a server across hosts has in its line.
-var rankSign = regexp.MustCompile(`--nnodes[= ](?:[2-9]|1\d)|--node[-_]rank[= ][1-9]|--headless\b|\{(?:ranks?|head)\}`)
+var rankSign = regexp.MustCompile(`--nnodes[= ](?:[2-9]|1\d)|--node[-_]rank[= ][1-9]|\{(?:ranks?|head|head_port)\}`)
+
+// vllmRankSign matches more of that, which means something else to other programs.
+var vllmRankSign = regexp.MustCompile(`--headless\b| -n [2-9] | -r [1-9]\b`)
 
 // rankWarnings warns of a rank that the file describes as a whole server.
 func (s *server) rankWarnings() []string {
 	sign := rankSign.FindString(s.line())
-	if s.rank != nil || sign == "" || sign == "--headless" && s.kind.Ranks.RankFlag == "" {
+	if sign == "" && len(s.kind.Ranks.WorkerFlags) > 0 {
+		sign = vllmRankSign.FindString(s.line())
+	}
+	if s.rank != nil || sign == "" {
 		return nil
 	}
 	flag := strings.FieldsFunc(sign, func(r rune) bool { return r == ' ' || r == '=' })[0]

@@ -52,7 +52,7 @@ func (l *layout) completeServers() error {
 			return err
 		}
 	}
-	return nil
+	return l.checkRankAddresses()
 }
 
 // markSharedMachine sets sharesMachine in a host's servers. All hosts on loopback are one machine.

@@ -77,6 +77,8 @@ type (
 		drain  time.Duration
 		reason string
 	}
+	// evRejoin undoes evHandoff.
+	evRejoin struct{}
 	// evStop reports that Run's context has ended.
 	evStop struct{}
 	// evRenewed is the result of actRenew.

@@ -408,6 +408,12 @@ func (e evFenceAbandoned) apply(m *machine, _ clock.Instant) {
 	}
 }
 
+// apply lets the node take leases again.
+func (evRejoin) apply(m *machine, _ clock.Instant) {
+	m.stopping = false
+	m.stopReason = ""
+}
+
 // apply drains and releases the lease for a graceful stop. The node takes no further lease. The
 // request is answered by toIdle, or at once if there is no lease or too many requests wait.
 func (e evHandoff) apply(m *machine, now clock.Instant) {

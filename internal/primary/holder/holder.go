@@ -242,6 +242,9 @@ func (h *Holder) Handoff(ctx context.Context, drain time.Duration, reason string
 	return nil
 }
 
+// Rejoin undoes Handoff, for a node that has stopped only its model server.
+func (h *Holder) Rejoin(ctx context.Context) { h.send(ctx, evRejoin{}) }
+
 // request is an event whose sender waits for the actAnswer with the same id.
 type request struct {
 	event

@@ -17,6 +17,7 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/health/condition"
 	"github.com/hastate/hastate/internal/health/tracker"
+	"github.com/hastate/hastate/internal/health/usable"
 	"github.com/hastate/hastate/internal/process/serverlog"
 	"github.com/hastate/hastate/internal/servers"
 	"github.com/hastate/hastate/internal/servers/baseline"
@@ -210,6 +211,9 @@ func (a *attached) view(seen instance.Status, s State) instance.Status {
 	}
 	if s.Model != nil && s.Phase == Running && seen.Model.GetDigest() == "" && hasModel(seen.State) {
 		seen.Model = s.Model
+	}
+	if s.Phase == Running && seen.Reason != "" && !usable.Serves(seen.State, seen.Code) {
+		seen.Reason = a.child.withSilentWorker(seen.Reason)
 	}
 	if seen.Gone && s.Phase == Running {
 		seen.Cause = string(verdict.CauseRefused)

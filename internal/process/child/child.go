@@ -328,7 +328,7 @@ func (c *Child) Run(ctx context.Context) error {
 		if !started {
 			break
 		}
-		c.stopWorkers()
+		c.stopWorkers(ctx.Err() != nil)
 		if ordered {
 			c.log.Info("the model server was stopped", "reason", how.Reason)
 			continue
@@ -369,6 +369,12 @@ func (c *Child) rest(ctx context.Context, how *EndedError, wait time.Duration, l
 		}
 		reason = fmt.Sprintf("%s, %d times within %v: %s", how.Reason, c.cfg.Crashes, c.cfg.Window, advice)
 		next = fmt.Sprintf("; restarting in %v, or when hanode gets SIGUSR1 or the group has no primary", wait)
+		if c.isHead() {
+			next = fmt.Sprintf(
+				"; restarting in %v, or when the node of a rank restarts or the group has no primary",
+				wait,
+			)
+		}
 	}
 	reason += next
 	c.log.Warn("the model server exited", "reason", reason)

@@ -167,6 +167,10 @@ func (c *Child) sendOrder(ctx context.Context, l *link) *pb.OrderRankResponse {
 	l.asked = order.GetId()
 	l.err = err
 	if err == nil {
+		// A worker's node that has restarted may have been repaired.
+		if !c.head.started && l.state.GetOrderId() == order.GetId() && state.GetOrderId() != order.GetId() {
+			c.Again()
+		}
 		l.state = state
 		l.exitedAt = answered.Add(-time.Duration(state.GetExitAgeUs()) * time.Microsecond)
 	}
@@ -205,26 +209,53 @@ func (c *Child) judge(ctx context.Context, l *link, tasks *sync.WaitGroup) {
 	}
 }
 
-// vacateFor drains and then stops the server while a worker wants to leave, and calls that off when
-// none does any more. mu must be held.
+// vacateFor stops the server in order while a worker wants to leave. It first waits for the requests,
+// and calls the stop off if no worker wants it any more by then. mu must be held.
 func (c *Child) vacateFor(ctx context.Context, life uint64, tasks *sync.WaitGroup) {
-	i := slices.IndexFunc(c.head.links, func(l *link) bool { return l.state.GetLeaving() })
-	if i < 0 {
-		c.stopVacating()
-	}
-	if i < 0 || c.head.stopVacating != nil {
-		return
-	}
-	leaving := c.head.links[i]
-	drain := c.head.node.Drain
-	ctx, c.head.stopVacating = context.WithCancel(ctx)
-	tasks.Go(func() {
-		resume, err := drain(ctx)
-		defer resume()
-		if err == nil {
+	leaving := c.leavingWorker()
+	if leaving != nil && c.head.stopVacating == nil {
+		node := c.head.node
+		var patient context.Context
+		patient, c.head.stopVacating = context.WithCancel(ctx)
+		tasks.Go(func() {
+			undrain, _ := node.Drain(patient) // it fails only if the wait is ended below
+			defer undrain()
+			if !c.isStillVacating(life) {
+				return
+			}
+			resume := node.HandOver()
+			defer resume()
 			c.endFor(context.WithoutCancel(ctx), life, leaving)
+		})
+	}
+	if c.head.stopVacating != nil && (leaving == nil || leaving.state.GetStopping()) {
+		c.head.stopVacating()
+	}
+}
+
+// leavingWorker returns a worker that wants to leave, preferably one whose node is stopping, or nil.
+// mu must be held.
+func (c *Child) leavingWorker() (leaving *link) {
+	for _, l := range c.head.links {
+		if l.state.GetLeaving() && (leaving == nil || l.state.GetStopping()) {
+			leaving = l
 		}
-	})
+	}
+	return leaving
+}
+
+// isStillVacating reports whether a life has to end for a worker. If not, vacateFor may begin again.
+func (c *Child) isStillVacating(life uint64) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.state.Life != life || c.state.Phase != Running || c.leaving {
+		return false
+	}
+	if c.leavingWorker() == nil {
+		c.stopVacating()
+		return false
+	}
+	return true
 }
 
 func (c *Child) stopVacating() {
@@ -320,9 +351,21 @@ func (c *Child) missesWorker() bool {
 	return slices.ContainsFunc(c.head.links, func(l *link) bool { return l.err != nil || l.state.GetLeaving() })
 }
 
+// withSilentWorker adds to the reason for a server's trouble that a worker's node does not respond.
+func (c *Child) withSilentWorker(reason string) string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, l := range c.head.links {
+		if l.err != nil && l.state != nil {
+			return fmt.Sprintf("the node of %s does not respond; %s", l, reason)
+		}
+	}
+	return reason
+}
+
 // stopWorkers ends the other ranks once the head's own is gone, and waits a moment for those whose
-// nodes respond.
-func (c *Child) stopWorkers() {
+// nodes respond. If no order will follow this last one, it also waits for the others.
+func (c *Child) stopWorkers(last bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), killPatience)
 	defer cancel()
 	c.mu.Lock()
@@ -330,7 +373,7 @@ func (c *Child) stopWorkers() {
 	c.orderStop()
 	remains := func(l *link) bool {
 		stopped := l.state.GetOrderId() == c.head.orderID && l.state.GetGone()
-		return !stopped && (l.asked != c.head.orderID || l.err == nil)
+		return !stopped && (last || l.asked != c.head.orderID || l.err == nil)
 	}
 	for ctx.Err() == nil && slices.ContainsFunc(c.head.links, remains) {
 		c.awaitResponse(ctx)

@@ -43,6 +43,8 @@ type workerState struct {
 	heard time.Time
 	// vacating counts the calls of Vacate that have not been undone.
 	vacating int
+	// stopping is set once the node is about to stop.
+	stopping bool
 	// exit is how the rank of the last start ended by itself, at exitedAt. It is empty otherwise.
 	exit     string
 	exitedAt time.Time
@@ -82,6 +84,7 @@ func (c *Child) Obey(sender string, order *pb.OrderRankRequest) (*pb.OrderRankRe
 		Running:      w.due != nil || c.state.Phase == Running,
 		Gone:         c.rankIsGone(),
 		Leaving:      w.vacating > 0,
+		Stopping:     w.stopping,
 		CheckFailure: c.cfg.Check.Failure(),
 	}
 	if w.exit != "" {
@@ -198,6 +201,15 @@ func (c *Child) Vacate(ctx context.Context) (undo func(), err error) {
 		return undo, errors.New("requests are running on its head " + c.cfg.Head.NodeID)
 	}
 	return undo, nil
+}
+
+// VacateToStop is Vacate for a node that stops. The head then waits for its requests no longer than in a
+// stop of its own node.
+func (c *Child) VacateToStop(ctx context.Context) error {
+	c.log.Info("stopping: waiting for the head to hand over and to stop all ranks", "head", c.cfg.Head.NodeID)
+	c.update(func(*State) { c.worker.stopping = true })
+	_, err := c.Vacate(ctx)
+	return err
 }
 
 // newOrderID returns an ID that no other order has.

@@ -18,6 +18,9 @@ type Node struct {
 	Order func(ctx context.Context, nodeID string, order *pb.OrderRankRequest) (*pb.OrderRankResponse, error)
 	// Drain moves the server's requests elsewhere, and keeps new ones away until resume is called.
 	Drain func(ctx context.Context) (resume func(), err error)
+	// HandOver gives up the server's role and requests as a stop of the node would, until resume is
+	// called.
+	HandOver func() (resume func())
 }
 
 // Rank is a head or a worker.

@@ -3328,7 +3328,9 @@ type OrderRankResponse struct {
 	// The last lines of a rank that has exited by itself.
 	Output []string `protobuf:"bytes,7,rep,name=output,proto3" json:"output,omitempty"`
 	// Why the rank would not start again; empty if its check passes.
-	CheckFailure  string `protobuf:"bytes,8,opt,name=check_failure,json=checkFailure,proto3" json:"check_failure,omitempty"`
+	CheckFailure string `protobuf:"bytes,8,opt,name=check_failure,json=checkFailure,proto3" json:"check_failure,omitempty"`
+	// With leaving: its node is stopping, so requests get only the time that they get in any stop.
+	Stopping      bool `protobuf:"varint,9,opt,name=stopping,proto3" json:"stopping,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3417,6 +3419,13 @@ func (x *OrderRankResponse) GetCheckFailure() string {
 		return x.CheckFailure
 	}
 	return ""
+}
+
+func (x *OrderRankResponse) GetStopping() bool {
+	if x != nil {
+		return x.Stopping
+	}
+	return false
 }
 
 type ReportHealthRequest struct {
@@ -4001,7 +4010,7 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x19\n" +
 	"\bafter_id\x18\x02 \x01(\tR\aafterId\x12\x18\n" +
 	"\acommand\x18\x03 \x03(\tR\acommand\x12\x1c\n" +
-	"\tvariables\x18\x04 \x03(\tR\tvariables\"\xe7\x01\n" +
+	"\tvariables\x18\x04 \x03(\tR\tvariables\"\x83\x02\n" +
 	"\x11OrderRankResponse\x12\x19\n" +
 	"\border_id\x18\x01 \x01(\tR\aorderId\x12\x18\n" +
 	"\arunning\x18\x02 \x01(\bR\arunning\x12\x12\n" +
@@ -4010,7 +4019,8 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x04exit\x18\x05 \x01(\tR\x04exit\x12\x1e\n" +
 	"\vexit_age_us\x18\x06 \x01(\x03R\texitAgeUs\x12\x16\n" +
 	"\x06output\x18\a \x03(\tR\x06output\x12#\n" +
-	"\rcheck_failure\x18\b \x01(\tR\fcheckFailure\"\xaf\x01\n" +
+	"\rcheck_failure\x18\b \x01(\tR\fcheckFailure\x12\x1a\n" +
+	"\bstopping\x18\t \x01(\bR\bstopping\"\xaf\x01\n" +
 	"\x13ReportHealthRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12'\n" +
 	"\x0egate_reachable\x18\x02 \x01(\bH\x00R\rgateReachable\x12'\n" +
