@@ -15,7 +15,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/apikeys"
 	"github.com/hastate/hastate/gate/internal/inference"
 	"github.com/hastate/hastate/gate/internal/protocol"
-	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/base/timeralign"
 )
 
 // keyHeaders are where OpenAI, Anthropic and Azure OpenAI clients send their key.
@@ -91,7 +91,7 @@ func (k *APIKeys) reload(ctx context.Context, log *slog.Logger) {
 	if k == nil {
 		return
 	}
-	retry.Every(ctx, time.Second, func() {
+	timeralign.Every(ctx, time.Second, func() {
 		before := k.problem()
 		k.file.Reload()
 		if problem := k.problem(); problem != "" && problem != before {

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/protocol"
-	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/base/timeralign"
 )
 
 const (
@@ -62,7 +62,7 @@ func (r *Reloader) Retire(ctx context.Context, routes func() *RoutingTable) erro
 	defer cancel()
 
 	polls.Go(func() {
-		retry.Every(ctx, protocol.MovePoll, func() {
+		timeralign.Every(ctx, protocol.MovePoll, func() {
 			if table := routes(); table != nil {
 				r.Follow(table)
 			}

@@ -17,6 +17,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/responses"
 	"github.com/hastate/hastate/gate/internal/upstream"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/base/timeralign"
 )
 
 // This file has what an application gate does differently from a member's, because it has no
@@ -57,7 +58,7 @@ func (g *Gate) FollowDrains(ctx context.Context) {
 	defer followers.Wait()
 	var followed sync.Map // the keys are the attempts.Server for which followDrain is running
 
-	retry.Every(ctx, protocol.AppDrainPoll, func() {
+	timeralign.Every(ctx, protocol.AppDrainPoll, func() {
 		for _, server := range g.cfg.Attempts.Servers() {
 			if g.cfg.Attempts.Count(server).Leased == 0 {
 				continue

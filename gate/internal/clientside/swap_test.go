@@ -18,6 +18,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/balance"
 	"github.com/hastate/hastate/gate/internal/gatetest"
 	"github.com/hastate/hastate/gate/internal/protocol"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // slowRequest ends the body of a request that takes 10 s.
@@ -41,7 +42,7 @@ func newSwappingPool(t *testing.T, mode gate.Balance) *swappingPool {
 			p.requests.Add(1)
 		}
 		if strings.HasSuffix(string(body), slowRequest) {
-			<-time.After(10 * time.Second) // in fake time
+			wait.Elapse(10 * time.Second) // in fake time
 		}
 	}
 	p.nodes = gatetest.NewPool(t, mode, serve, func(c *gate.Config) {
@@ -139,14 +140,14 @@ func TestSwap_ADisplacedModelMoves(t *testing.T) {
 			clients.Go(func() {
 				gatetest.Ask(t, p.nodes[0], "POST", gatetest.ChatPath, chatWith(model, 1)+slowRequest)
 			})
-			<-time.After(time.Millisecond) // in fake time
+			wait.Elapse(time.Millisecond) // in fake time
 		}
 		gatetest.Until(t, gatetest.Equals("requests", p.requests.Load, 2))
 
 		// The request for b waits while a is loaded and runs.
 		for _, loaded := range [][]string{nil, {"a:latest"}} {
 			p.loaded.Store("n1", loaded)
-			<-time.After(2 * time.Second)
+			wait.Elapse(2 * time.Second)
 			gatetest.UntilReports(t, p.nodes[0], 1, func(s balance.Server) bool { return s.Loaded == "b\n" })
 			p.expect(t, "a", "n3")
 		}
@@ -161,7 +162,7 @@ func TestSwap_NoServerIsWarmed(t *testing.T) {
 		}
 		body := `{"model":"a","messages":[{"role":"user","content":"` + strings.Repeat("ka ", 2000) + `"}]}`
 		gatetest.Ask(t, p.nodes[0], "POST", gatetest.ChatPath, body)
-		<-time.After(10 * time.Second) // in fake time
+		wait.Elapse(10 * time.Second) // in fake time
 		if n := p.requests.Load(); n != 1 {
 			t.Errorf("the servers got %d requests, want 1", n)
 		}

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/base/timeralign"
 	"github.com/hastate/hastate/internal/cluster/vip"
 )
 
@@ -84,7 +85,7 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	s.listener.Store(clients)
 	checks.Go(func() {
 		warning := rate.Sometimes{Interval: time.Minute}
-		retry.Every(ctx, 250*time.Millisecond, func() {
+		timeralign.Every(ctx, 250*time.Millisecond, func() {
 			s.Full.Store(clients.full())
 			if clients.crowded() {
 				clients.closeIdle()

@@ -6,8 +6,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/sockets"
+	"github.com/hastate/hastate/internal/base/timeralign"
 )
 
 const (
@@ -45,7 +45,7 @@ func (p *Peers) NoteTimeout(node string) {
 func (p *Peers) Run(ctx context.Context) {
 	workingRounds := 0
 	var lastFailure time.Time
-	retry.Every(ctx, probeInterval, func() {
+	timeralign.Every(ctx, probeInterval, func() {
 		p.CloseSilent(ackTimeout)
 		p.findSilent()
 

@@ -7,8 +7,6 @@ import (
 	"context"
 	"math/rand/v2"
 	"time"
-
-	"github.com/hastate/hastate/internal/base/timeralign"
 )
 
 // Delay is first, doubled once per failure and capped at limit. It is pure.
@@ -82,11 +80,4 @@ func PollFor(ctx context.Context, limit, interval time.Duration, done func() boo
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	return Poll(ctx, interval, done) == nil
-}
-
-// Every calls do once per interval until ctx ends, when other tasks of that interval wake too.
-func Every(ctx context.Context, interval time.Duration, do func()) {
-	for Sleep(ctx, timeralign.Next(interval)) == nil {
-		do()
-	}
 }

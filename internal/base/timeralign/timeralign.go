@@ -7,7 +7,12 @@
 // not agree, nothing but that is lost.
 package timeralign
 
-import "time"
+import (
+	"context"
+	"time"
+
+	"github.com/hastate/hastate/internal/base/retry"
+)
 
 // Step is the time between two of the common instants of what need not be exact.
 const Step = 100 * time.Millisecond
@@ -30,3 +35,10 @@ func after(now, d, step time.Duration) time.Duration { return d + step - (now+d)
 // Next is how long a task that repeats at an interval waits for its next turn, which is a multiple
 // of the interval. That is at least half an interval.
 func Next(interval time.Duration) time.Duration { return After(interval/2, interval) }
+
+// Every calls do at each such turn until ctx ends.
+func Every(ctx context.Context, interval time.Duration, do func()) {
+	for retry.Sleep(ctx, Next(interval)) == nil {
+		do()
+	}
+}
