@@ -88,7 +88,7 @@ func (s *site) awaitBothSets() {
 // rankPids returns the processes of the ranks on a host, each with its start time.
 func (s *site) rankPids(host int) []string {
 	return strings.Fields(s.on(host,
-		`for p in $(pgrep -f '^/opt/vllm '); do cut -d' ' -f1,22 --output-delimiter=@ /proc/$p/stat; done; true`))
+		`for p in $(pgrep -f '^/opt/vllm '); do cut -d' ' -f1,22 --output-delimiter=@ /proc/$p/stat 2>&- || :; done`))
 }
 
 // setPids returns the one process on each host of a set.
