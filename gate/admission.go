@@ -87,7 +87,9 @@ func (a admission) countClients() int64 {
 }
 
 // isUpload reports whether the request's body is large, or may turn out to be.
-func (call *request) isUpload() bool { return call.Length < 0 || call.Length > buffer.SmallBody }
+func (call *request) isUpload() bool { return isUploadLength(call.Length) }
+
+func isUploadLength(length int64) bool { return length < 0 || length > buffer.SmallBody }
 
 // admitUpload applies the limits that do not depend on an upload's model before routing reads the
 // body for that: those of its key, and the client limits if it can take only one route.

@@ -5,7 +5,6 @@ package gate
 import (
 	"net/http"
 
-	"github.com/hastate/hastate/gate/internal/buffer"
 	"github.com/hastate/hastate/gate/internal/downstream"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/inference"
@@ -31,8 +30,7 @@ func (g *Gate) shed(w http.ResponseWriter, r *http.Request, role exchange.Role) 
 
 	// net/http reads a small body itself. A close with the rest of a larger one unread could discard
 	// the response.
-	isUpload := r.ContentLength < 0 || r.ContentLength > buffer.SmallBody
-	if conn := downstream.ConnOf(r); conn != nil && r.ProtoMajor == 1 && isUpload {
+	if conn := downstream.ConnOf(r); conn != nil && r.ProtoMajor == 1 && isUploadLength(r.ContentLength) {
 		w.Header().Set("Connection", "close")
 		conn.Linger(g.cfg.Limits.Slow)
 	}

@@ -62,6 +62,22 @@ func TestShed_TheClientGets429AtOnce(t *testing.T) {
 	})
 }
 
+func TestShed_AGRPCClientGetsAStatus(t *testing.T) {
+	const resourceExhausted = "8"
+	message := framed(0, messageNaming("fraud", ""))
+	eachEntry(t, tellFirstMessage, func(f *fleet) {
+		end := overload(f.nodes...)
+		if got := f.call(oipService+"ModelInfer", message, false); got != resourceExhausted {
+			f.t.Errorf("in overload, got %q", got)
+		}
+
+		end()
+		if got := f.call(oipService+"ModelInfer", message, false); got != "fraud 9" {
+			f.t.Errorf("after it, got %q", got)
+		}
+	})
+}
+
 func TestShed_AnotherServerTakesTheRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		nodes := gatetest.NewPool(t, gate.BalanceSpill, nil)

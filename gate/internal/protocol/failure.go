@@ -136,7 +136,7 @@ func Overloaded(gate string) *Failure {
 		Kind:       KindOverloaded,
 		Code:       "gate_overloaded",
 		RetryAfter: time.Second,
-		Reason:     gate + " gets more requests than its CPU can carry",
+		Reason:     gate + " gets more requests than its CPU can carry: send fewer at once, or add cores",
 	}
 }
 
