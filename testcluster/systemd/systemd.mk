@@ -9,7 +9,7 @@ FLEET_RELEASE := 25488831
 TEAM_RELEASE := 31eb4679
 PACKAGE = GORELEASER=$(TOOLS)/goreleaser testcluster/systemd/package.sh
 PRODUCTION_TEST = go test -count=1 -tags process -timeout 3h -v ./testcluster/process
-PRODUCTION_ARGS = -args -host-image '$(abspath $(HOST_IMAGE))' -package $(TOOLS)/hastate.deb -fleet-package $(TOOLS)/hastate-$(FLEET_RELEASE).deb
+PRODUCTION_ARGS = -args -host-image '$(abspath $(HOST_IMAGE))' -package $(TOOLS)/hastate.deb -fleet-package $(TOOLS)/hastate-$(FLEET_RELEASE).deb -team-package $(TOOLS)/hastate-$(TEAM_RELEASE).deb
 .PHONY: host-image production-package test-production test-production-quick test-apply test-apply-spare test-across test-team test-recipes
 test-production: export PATH := $(TOOLS)/nodejs/bin:$(PATH)
 
@@ -38,7 +38,7 @@ test-across: host-image production-package ## as root: servers across hosts in r
 		$(PRODUCTION_TEST) -run '^TestRanksOnHosts_$(RUN)' $(PRODUCTION_ARGS) -vllm-env "$$vllm" -sglang-env "$$sglang"
 
 test-team: host-image production-package $(TOOLS)/hastate-$(TEAM_RELEASE).deb ## as root: operators take turns and lock others out, and certificates are renewed and expire, under load; RUN=Renews
-	$(PRODUCTION_TEST) -run '^TestProduction_Team$(RUN)' $(PRODUCTION_ARGS) -team-package $(TOOLS)/hastate-$(TEAM_RELEASE).deb
+	$(PRODUCTION_TEST) -run '^TestProduction_Team$(RUN)' $(PRODUCTION_ARGS)
 
 test-recipes: host-image production-package ## as root: the files and commands of docs/recipes, with real servers; RUN=python-model
 	@llama=$$(scripts/model-server.sh llama-server) && whisper=$$(scripts/model-server.sh whisper-server) && \
@@ -47,7 +47,7 @@ test-recipes: host-image production-package ## as root: the files and commands o
 		$(PRODUCTION_TEST) -run '^TestRecipes$$/$(RUN)' $(PRODUCTION_ARGS) -llama-server "$$llama" -whisper-server "$$whisper" -speech "$$speech" \
 		-ollama "$$ollama" -litellm "$$litellm"
 
-test-production: host-image production-package $(TOOLS)/hastate-$(FLEET_RELEASE).deb $(TOOLS)/hastate-$(PREVIOUS_RELEASE).deb testcluster/clients/node_modules/.package-lock.json ## the same, docs/production.md and upgrades with real servers; RUN=Servers/ollama, VLLM_ENV
+test-production: host-image production-package $(TOOLS)/hastate-$(FLEET_RELEASE).deb $(TOOLS)/hastate-$(PREVIOUS_RELEASE).deb $(TOOLS)/hastate-$(TEAM_RELEASE).deb testcluster/clients/node_modules/.package-lock.json ## the same, docs/production.md and upgrades with real servers; RUN=Servers/ollama, VLLM_ENV
 	@llama='$(LLAMA_SERVER)' ollama='$(OLLAMA)'; \
 		llama=$${llama:-$$(scripts/model-server.sh llama-server)} && ollama=$${ollama:-$$(scripts/model-server.sh ollama)} && \
 		vllm=$$($(call server_env,vllm,$(VLLM_ENV))) && $(PRODUCTION_TEST) -run '^TestProduction_$(RUN)' $(PRODUCTION_ARGS) -previous-package $(TOOLS)/hastate-$(PREVIOUS_RELEASE).deb \
