@@ -33,7 +33,8 @@ changes nothing there. 'hactl apply' does the same before its plan.`,
 				return err
 			}
 			if _, err := os.Stat(o.Plan.Path("admin.pem")); err != nil {
-				return adviceError{errors.New("the reachable hosts have no fleet"), "check ssh, or run 'hactl apply'"}
+				cause := errors.Join(o.Copy.Unreachable, errors.New("no reachable host has a fleet"))
+				return adviceError{cause, "check that ssh reaches the hosts, or install them with 'hactl apply'"}
 			}
 			if err := a.saveContext(cmd.Context(), o.Plan); err != nil {
 				return err

@@ -60,6 +60,9 @@ type syncRecord struct {
 
 // Copy connects a directory with the sealed copy of it that the hosts keep.
 type Copy struct {
+	// Unreachable says which hosts ssh has not reached, and why. It is nil if there are none.
+	Unreachable error
+
 	dir    *provision.Directory
 	secret string
 	// changesSecret is set if the copy on the hosts is sealed with another secret, or with none.

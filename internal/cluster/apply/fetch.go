@@ -48,6 +48,7 @@ func Fetch(ctx context.Context, options Options, dir *provision.Directory, purpo
 	if err := r.inspectHosts(ctx); err != nil {
 		return nil, err
 	}
+	c.Unreachable = r.Unreachable()
 	for _, h := range r.hosts {
 		c.logins[h.Address] = h.shell
 	}

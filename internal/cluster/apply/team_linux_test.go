@@ -251,6 +251,16 @@ func TestTeam_TakesTurnsFromFreshClones(t *testing.T) {
 	})
 }
 
+func TestFetch_SaysWhyAHostIsUnreachable(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t)
+		delete(s.machines, "10.0.0.2")
+		options, err := s.newOperator("ann").plan(chatFile("v1", ""), ToRead)
+		must(t, err)
+		expectText(t, options.Copy.Unreachable, "10.0.0.2 is unreachable", "No route to host")
+	})
+}
+
 func TestLockout_EndsAllThatADirectoryHas(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
