@@ -251,6 +251,46 @@ func TestTeam_TakesTurnsFromFreshClones(t *testing.T) {
 	})
 }
 
+func TestFetch_LeavesTheDirectoryOfAResetFleetAlone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t)
+		file := chatFile("v1", "")
+		ann := s.newOperator("ann")
+		ann.mustApply(file)
+		key := ann.read("ca.key")
+		options, err := ann.plan(file, ToApply)
+		must(t, err)
+		must(t, Reset(t.Context(), options, func(string) error { return nil }))
+		s.newOperator("bob").mustApply(file)
+
+		_, err = ann.plan(file, ToRead)
+		expectText(t, err, "belongs to a cluster with another CA")
+		if ann.read("ca.key") != key {
+			t.Error("the CA's key was replaced")
+		}
+	})
+}
+
+func TestFetch_ReplacesADirectoryThatWasNeverApplied(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t)
+		file := chatFile("v1", "")
+		ann := s.newOperator("ann")
+		options, err := ann.plan(file, ToApply)
+		must(t, err)
+		must(t, options.Write())
+		key := ann.read("ca.key")
+		s.newOperator("bob").mustApply(file)
+
+		_, err = ann.plan(file, ToRead)
+		must(t, err)
+		s.expectAccess(ann.home, "admin", true)
+		if key == "" || ann.read("replaced/local.1/ca.key") != key {
+			t.Error("the first CA's key was not kept")
+		}
+	})
+}
+
 func TestFetch_SaysWhyAHostIsUnreachable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)

@@ -125,18 +125,23 @@ func (p *Plan) filesUnder(dir string) (names []string) {
 	return names
 }
 
-// IsOfAnotherFleet reports whether the directory has started a cluster, and has no CA in common with
-// the directory that has shared these files.
+// IsOfAnotherFleet reports whether the directory has had a cluster, even one that was reset since,
+// and has no CA in common with the directory that has shared these files.
 func (d *Directory) IsOfAnotherFleet(shared Files) bool {
+	hadCluster := d.plan.before.Formed || d.plan.has(SyncFile) && !d.IsNew()
+	return hadCluster && !d.hasCAOf(shared)
+}
+
+func (d *Directory) hasCAOf(shared Files) bool {
 	var theirs state
 	_ = yaml.Unmarshal([]byte(shared[stateFile]), &theirs) // it is empty then
 	theirs.Trust.remember(pki.ParseBundle(shared[caFile]))
 	for _, ca := range pki.ReadBundle(d.Path(caFile)) {
 		if slices.Contains(theirs.Trust.CAs, auth.CertID(ca)) {
-			return false
+			return true
 		}
 	}
-	return d.plan.before.Formed
+	return false
 }
 
 // Replace makes the directory's shared files those of another directory. wasShared reports whether
@@ -185,6 +190,12 @@ func (d *Directory) Replace(shared Files, wasShared func(name, text string) bool
 		}
 	}
 
+	if p.has(caFile) && !d.hasCAOf(shared) {
+		// No host would accept the operator's certificate. EnsureOperator issues another.
+		if err := os.RemoveAll(p.Path(adminName + ".pem")); err != nil {
+			return "", err
+		}
+	}
 	if err := p.writeAll(shared); err != nil {
 		return "", err
 	}
