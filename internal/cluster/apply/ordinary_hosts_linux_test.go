@@ -101,7 +101,7 @@ func TestKeepBuiltPackages(t *testing.T) {
 			must(t, r.keepBuiltPackages())
 		}
 		for name, want := range map[string]string{"hastate_amd64.deb": "second", "previous_hastate_amd64.deb": "first"} {
-			if got, err := os.ReadFile(r.Plan.Path(packageDir, name)); string(got) != want {
+			if got, err := os.ReadFile(r.Plan.Path(provision.PackageDir, name)); string(got) != want {
 				t.Errorf("%s has %q, %v", name, got, err)
 			}
 		}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/hastate/hastate/internal/base/fsutil"
 	"github.com/hastate/hastate/internal/cluster/debpackage"
+	"github.com/hastate/hastate/internal/cluster/provision"
 )
 
 // Package is a .deb or .rpm file of hastate.
@@ -100,9 +101,6 @@ func (r *Run) choosePackages(ctx context.Context) error {
 	return nil
 }
 
-// packageDir is the subdirectory of the fleet's directory that has the packages of --build.
-const packageDir = "packages"
-
 // keepBuiltPackages writes the packages that this run has built, for the hosts of applications and
 // for a rollback. It keeps the previous build of each too.
 func (r *Run) keepBuiltPackages() error {
@@ -110,12 +108,12 @@ func (r *Run) keepBuiltPackages() error {
 		if !p.built {
 			continue
 		}
-		path := r.Plan.Path(packageDir, "hastate_"+p.architecture+p.format)
+		path := r.Plan.Path(provision.PackageDir, "hastate_"+p.architecture+p.format)
 		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 			return err
 		}
 		if old, err := os.ReadFile(path); err == nil && !bytes.Equal(old, p.data) {
-			if err := os.Rename(path, r.Plan.Path(packageDir, "previous_"+filepath.Base(path))); err != nil {
+			if err := os.Rename(path, r.Plan.Path(provision.PackageDir, "previous_"+filepath.Base(path))); err != nil {
 				return err
 			}
 		}

@@ -15,6 +15,8 @@ const (
 	ignoreHeader = "# hactl generates these files, and they have secrets. Commit " + FleetFile + " and this file."
 	// SyncFile records which of the hosts' copies the directory has.
 	SyncFile = "sync.json"
+	// PackageDir has the packages that "hactl apply --build" has built.
+	PackageDir = "packages"
 )
 
 // ignoreInGit adds all that hactl generates to ignoreFile. It removes no line, because the clone of
@@ -23,7 +25,7 @@ func (p *Plan) ignoreInGit(shared Files) error {
 	wanted := []string{
 		ignoreHeader, "/*.key", "/" + caFile, "/" + adminName + ".pem", "/" + ClientKeyFile + "*", "/" + IdentityFile,
 		"/" + credentialsFile, "/" + stateFile, "/" + SyncFile, "/" + targetsFile,
-		"/" + GateBundleDir + "/", "/" + replacedDir + "/",
+		"/" + GateBundleDir + "/", "/" + replacedDir + "/", "/" + PackageDir + "/",
 	}
 	var dirs []string
 	for _, host := range p.layout.hosts {
