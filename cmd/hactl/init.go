@@ -150,10 +150,7 @@ func (a *app) initCluster(r provision.Request, dryRun bool) error {
 	}
 	text += fmt.Sprintf("Hosts in %s: %d, of which %d new. The admin context is %s.\n",
 		r.Dir, len(plan.Hosts), len(plan.Added), name)
-	if cfg.Current != name {
-		text += fmt.Sprintf("The current context is still %s. To switch, run: hactl context use %s\n",
-			oneLine(cfg.Current), shellWord(name))
-	}
+	text += cfg.describeSwitch(name)
 	text += describeAccess(plan)
 	text += fmt.Sprintf("\nNext, run 'hactl apply --dir %s'. Or do its steps by hand, as follows.\n", shellWord(r.Dir))
 	last := len(steps) - 1 // the check
@@ -162,6 +159,15 @@ func (a *app) initCluster(r provision.Request, dryRun bool) error {
 	}
 	_, err = fmt.Fprint(a.out, text)
 	return err
+}
+
+// describeSwitch says how to make a context the current one, unless it is.
+func (c *config) describeSwitch(name string) string {
+	if c.Current == name {
+		return ""
+	}
+	return fmt.Sprintf("The current context is still %s. To switch, run: hactl context use %s\n",
+		oneLine(c.Current), shellWord(name))
 }
 
 // describeAccess says what to keep safe, and how clients connect.
