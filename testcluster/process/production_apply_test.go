@@ -241,12 +241,12 @@ func TestProduction_ApplyUnreachable(t *testing.T) {
 	s.on(2, "systemctl start ssh")
 	s.converge("")
 
-	// With the host down, they are needed for the quorum, but a key can be removed.
+	// With the host down, the quorum needs them, and they still reload to remove a key.
 	s.powerOff(2)
 	s.await(op, "hactl status", "2 of 3")
 	s.edit("s/, old: .client-key-old.//")
-	s.expect(op, applyNow, 1, "the quorum needs this host while 10.0.0.2 is down")
-	s.expect(op, "hactl status", 0, "hosts 10.0.0.1, 10.0.0.2, 10.0.0.3 differs")
+	s.expect(op, applyNow, 1, "the hosts that ssh reaches have the change")
+	s.expect(op, "hactl status", 0, "the configuration of host 10.0.0.2 differs")
 	s.must(s.run("boot", "2"))
 	s.awaitServers(2, 5)
 	for _, host := range s.hosts {

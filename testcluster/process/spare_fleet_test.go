@@ -21,6 +21,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/primary/spare"
 	"github.com/hastate/hastate/internal/process/proc"
 	"github.com/hastate/hastate/internal/testutil/memdir"
@@ -38,6 +39,8 @@ type spareFleet struct {
 	gpu, data string
 	// env is for all nodes.
 	env []string
+	// expected is the code of the problems that awaitCalm accepts, or "".
+	expected problem.Code
 	// nodes are by the path of their directory, such as HOST/a-1.
 	nodes map[string]*proc.Process
 }
@@ -153,8 +156,10 @@ func (f *spareFleet) awaitCalm() {
 				return fmt.Errorf("the spare of %s is %v", model, s)
 			}
 		}
-		if len(st.GetProblems()) > 0 {
-			return fmt.Errorf("problems: %q", st.GetProblems())
+		for _, p := range st.GetProblemDetails() {
+			if problem.Code(p.GetCode()) != f.expected {
+				return fmt.Errorf("problems: %q", st.GetProblems())
+			}
 		}
 		return nil
 	})

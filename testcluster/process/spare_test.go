@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/hastate/hastate/internal/health/problem"
 )
 
 // A rollout passes over a spare, which then tries the new version. One that cannot start is no
@@ -39,6 +41,7 @@ exec "$@"`
 	ok("group", "set", "a", "--model", "m:v1")
 	f.awaitCalm()
 	ok("rollout", "start", "a", "m:v2", "--bake", "1s", "--watch")
+	f.expected = problem.FleetVersionDiffers // the fleet's file still names v1
 	f.awaitCalm()
 	st, _ := f.spares()
 	for _, in := range st.GetInstances() {
