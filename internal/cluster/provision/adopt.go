@@ -245,7 +245,7 @@ func (p *Plan) readOldKeys(hostID string) map[string]clientEntry {
 	keyInFile := strings.TrimSpace(string(data))
 
 	entries := map[string]clientEntry{}
-	for _, pair := range readPairs(p.Path(hostID, gateKeysFile), ": ") {
+	for _, pair := range readPairs(p.Path(hostID, GateKeysFile), ": ") {
 		switch {
 		case pair.value == keyInFile:
 			entries[pair.name] = entries[pair.name].with(ClientKeyFile)
@@ -256,7 +256,7 @@ func (p *Plan) readOldKeys(hostID string) map[string]clientEntry {
 	return entries
 }
 
-// pair is one line of an envFile or a gateKeysFile.
+// pair is one line of an envFile or a GateKeysFile.
 type pair struct {
 	name  string
 	value string

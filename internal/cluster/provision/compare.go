@@ -206,7 +206,7 @@ func (p *Plan) compareFiles(host *placedHost, before hostRecord) (edited []strin
 // number of the first edited line, or 0.
 func (p *Plan) compareFile(host *placedHost, name string, before hostRecord) (editedLine int, err error) {
 	// A new host takes its client keys from an existing one.
-	if name == gateKeysFile && before.isEmpty() {
+	if name == GateKeysFile && before.isEmpty() {
 		if existing := p.firstExistingHost(); existing != nil {
 			return p.inheritKeys(host, existing)
 		}
@@ -267,13 +267,13 @@ func (p *Plan) firstExistingHost() *placedHost {
 	return nil
 }
 
-// inheritKeys plans a new host's gateKeysFile, with the edits in that of an existing host. Clients
+// inheritKeys plans a new host's GateKeysFile, with the edits in that of an existing host. Clients
 // must be able to use the same keys at each host, including those added by hand. Its results are as
 // in compareFile.
 func (p *Plan) inheritKeys(host, existing *placedHost) (editedLine int, err error) {
-	target := path.Join(host.ID, gateKeysFile)
-	generated := host.Files[gateKeysFile]
-	data, err := os.ReadFile(p.Path(existing.ID, gateKeysFile))
+	target := path.Join(host.ID, GateKeysFile)
+	generated := host.Files[GateKeysFile]
+	data, err := os.ReadFile(p.Path(existing.ID, GateKeysFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		p.writes[target] = generated
 		return 0, nil
@@ -284,8 +284,8 @@ func (p *Plan) inheritKeys(host, existing *placedHost) (editedLine int, err erro
 
 	// A conflict is ignored here, because compareFile reports it for the existing host, which fails
 	// the run.
-	lastGenerated := p.before.Hosts[existing.ID].Files[gateKeysFile]
-	result := p.mergeFile(host, gateKeysFile, lastGenerated, splitLines(string(data)))
+	lastGenerated := p.before.Hosts[existing.ID].Files[GateKeysFile]
+	result := p.mergeFile(host, GateKeysFile, lastGenerated, splitLines(string(data)))
 	p.writes[target] = result.content(generated)
 	return result.editedLine, nil
 }

@@ -194,7 +194,7 @@ func (d *Difference) compareFile(host Host, name string, installed, wanted []str
 		d.note(name, "new file")
 		return
 	}
-	showsLines := base == ConfigFile || base == envFile || name == KeepalivedFile || name == gateKeysFile
+	showsLines := base == ConfigFile || base == envFile || name == KeepalivedFile || name == GateKeysFile
 	if !showsLines {
 		d.note(name, "replaced")
 		return

@@ -20,7 +20,7 @@ func (p *Plan) ClientKeys() (current, earlier clientkeys.Set) {
 func (s *state) clientKeys() clientkeys.Set {
 	set := clientkeys.Set{}
 	for _, host := range s.Hosts {
-		for _, line := range splitLines(host.Files[gateKeysFile]) {
+		for _, line := range splitLines(host.Files[GateKeysFile]) {
 			// A line is a comment, or NAME: KEY and its options.
 			words := strings.Fields(line)
 			if len(words) < 2 || words[0] == "#" {

@@ -112,7 +112,7 @@ func (l *keyList) DecodeForm(node *yaml.Node, decode func(*yaml.Node, any)) erro
 }
 
 // options checks the entry's limits, and returns the text that follows each of its keys in
-// gateKeysFile.
+// GateKeysFile.
 func (c clientEntry) options(l *layout, at position) (text string, err error) {
 	if at.key("models").present() && len(c.Models) == 0 {
 		return "", at.key("models").errorf("the list is empty: remove it to allow all models, or remove the key")
@@ -143,7 +143,7 @@ func (c clientEntry) options(l *layout, at position) (text string, err error) {
 	return text, nil
 }
 
-// gateKeys returns the content of gateKeysFile, and sets p.KeyFile.
+// gateKeys returns the content of GateKeysFile, and sets p.KeyFile.
 func (p *Plan) gateKeys(l *layout) (string, error) {
 	entries := l.Keys
 	if len(entries) == 0 {

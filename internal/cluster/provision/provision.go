@@ -29,7 +29,7 @@ const (
 	KeepalivedFile  = "keepalived.conf"
 	ServersFile     = "servers.yaml"
 	envFile         = "node.env"
-	gateKeysFile    = "client-keys"
+	GateKeysFile    = "client-keys"
 	credentialsFile = "s3-credentials"
 )
 

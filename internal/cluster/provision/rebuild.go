@@ -32,7 +32,7 @@ import (
 func (d *Directory) Rebuild(installed map[string]Files, formed bool) error {
 	p := d.plan
 	trusted, agreed := d.agreedFile(installed, caFile)
-	keys, keysAgreed := d.agreedFile(installed, gateKeysFile)
+	keys, keysAgreed := d.agreedFile(installed, GateKeysFile)
 	if !agreed || !keysAgreed {
 		return errors.New("no majority of the hosts has the same CA and the same client keys")
 	}
@@ -139,7 +139,7 @@ func (d *Directory) checkAllListed(installed map[string]Files) error {
 	return nil
 }
 
-// keyFilesOf returns state.KeyFiles for the content of a gateKeysFile. That has each client's keys
+// keyFilesOf returns state.KeyFiles for the content of a GateKeysFile. That has each client's keys
 // in the order of FleetFile.
 func (p *Plan) keyFilesOf(keys string) map[string]string {
 	byClient := map[string][]string{}

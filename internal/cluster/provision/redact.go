@@ -37,7 +37,7 @@ func redactLine(name, line string) (text string, showable bool) {
 		return hideSecrets(line), true
 	}
 	switch path.Base(name) {
-	case gateKeysFile:
+	case GateKeysFile:
 		client, rest, found := strings.Cut(line, ":")
 		if found && oneWordName.MatchString(client) {
 			return client + ":" + hidden + keyOptions.FindString(strings.TrimSpace(rest)), true

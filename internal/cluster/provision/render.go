@@ -44,7 +44,7 @@ type renderer struct {
 	keepalivedTemplate string
 	// recipient is the public key that backups are encrypted to.
 	recipient string
-	// gateKeys is the content of gateKeysFile.
+	// gateKeys is the content of GateKeysFile.
 	gateKeys string
 	// credentials is the content of credentialsFile, or nil.
 	credentials []byte
@@ -98,7 +98,7 @@ func (p *Plan) render(l *layout, keepalivedTemplate string) (err error) {
 
 // renderHost returns a host's files. host.Files must still be those of the last run.
 func (r renderer) renderHost(host *placedHost) (files Files, err error) {
-	files = Files{gateKeysFile: r.gateKeys}
+	files = Files{GateKeysFile: r.gateKeys}
 	if err := r.renderConfig(host, host.serverInHostNode(), "", files); err != nil {
 		return nil, err
 	}

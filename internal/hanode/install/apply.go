@@ -189,6 +189,7 @@ func (a applier) apply(ctx context.Context, next change) error {
 	}
 	fmt.Fprintln(a.out, "writing the files")
 	restart, err := writeFiles(next.Files)
+	keysWorkAt := time.Now().Add(keysDelay(previous.Files, next.Files))
 	var touched []Unit
 	for _, unit := range next.Order {
 		if err != nil {
@@ -215,6 +216,8 @@ func (a applier) apply(ctx context.Context, next change) error {
 	case errors.Is(err, errSuperseded):
 		return err
 	case err == nil:
+		// Clients, and the other hosts, rely on a new key as soon as the install has ended.
+		_ = retry.Sleep(ctx, time.Until(keysWorkAt))
 		stopped := slices.DeleteFunc(touched, func(u Unit) bool { return next.Units[u].Active })
 		return cmp.Or(os.Remove(rollbackFile), a.removeServers(uninterrupted, stopped))
 	case unconfirmed:
