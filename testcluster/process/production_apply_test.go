@@ -249,10 +249,12 @@ func TestProduction_ApplyUnreachable(t *testing.T) {
 	s.expect(op, "hactl status", 0, "the configuration of host 10.0.0.2 differs")
 	s.must(s.run("boot", "2"))
 	s.awaitServers(2, 5)
+	s.expect(op, keyStatus(2, "client-key-old"), 0, "status 503") // with old files, it leaves the 401 to others
+	s.await(op, keyStatus(1, "client-key-old"), "status 401")
+	s.converge("")
 	for _, host := range s.hosts {
 		s.await(op, keyStatus(host, "client-key-old"), "status 401")
 	}
-	s.converge("")
 	load.proceed()
 }
 
