@@ -58,7 +58,7 @@ exec "$@"`
 	if r.code != 1 || !strings.Contains(r.stderr, "no such device") {
 		t.Error(r)
 	}
-	status := f.hactl("status").stdout
+	status := f.hactl("status", "-o", "wide").stdout
 	if !strings.Contains(status, "losing "+f.at[1]+" leaves b without a server") ||
 		!strings.Contains(status, "group b: no standby could take over") {
 		t.Errorf("status counts a spare that does not start:\n%s", status)
