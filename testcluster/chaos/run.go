@@ -233,6 +233,7 @@ func (r *run) broken() bool { return r.lost }
 // round breaks something, puts it right, and waits until all is whole.
 func (r *run) round(ctx context.Context) error {
 	r.report.Rounds++
+	r.stage.waitFullLeases(ctx, r.draw.lease)
 	epochs, err := r.stage.epochs(ctx)
 	if err != nil {
 		return fmt.Errorf("round %d: before anything was broken: %w", r.report.Rounds, err)
