@@ -140,11 +140,10 @@ func (a *app) apply(ctx context.Context, f applyFlags) error {
 		text += "problem: " + oneLine(problem) + "\n"
 	}
 	if run.Starts {
-		cfg, err := loadConfig()
-		if err != nil {
-			return err
+		text += "Its context is " + oneLine(a.contextName) + ".\n"
+		if cfg, err := loadConfig(); err == nil { // the fleet runs, so a missing hint is no failure
+			text += cfg.describeSwitch(a.contextName)
 		}
-		text += "Its context is " + oneLine(a.contextName) + ".\n" + cfg.describeSwitch(a.contextName)
 		text += describeAccess(o.Plan) + "To test a failover, run:\n  " + drillCommand(o.Plan, a.contextName) + "\n"
 	}
 	_, err = fmt.Fprint(a.out, text)

@@ -92,7 +92,7 @@ func TestProduction_ApplyDayTwo(t *testing.T) {
 	const op, server = operatorHost, "pgrep -f ^/opt/fakeengine"
 	s := newApplySite(t, "", 1, 2, witnessHost)
 	s.on(op, "sudo ip rule add ipproto 6 dport 7001-7099 prohibit")
-	s.converge(withPackage)
+	s.converge(withPackage, "Its context is prod.")
 	load := s.chatLoad()
 
 	before := []string{s.on(1, server), s.on(2, server)}
