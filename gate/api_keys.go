@@ -86,7 +86,8 @@ func (k *APIKeys) options() map[string]string {
 }
 
 // reload reads the file each second until ctx ends, and logs each new problem. A change applies
-// once two reads agree, so that a half-written file has no effect. k may be nil.
+// once two reads agree, so that a half-written file has no effect. "hanode install" waits for that
+// long (keysTakeEffect). k may be nil.
 func (k *APIKeys) reload(ctx context.Context, log *slog.Logger) {
 	if k == nil {
 		return

@@ -128,7 +128,8 @@ func (p *Plan) filesUnder(dir string) (names []string) {
 // IsOfAnotherFleet reports whether the directory has had a cluster, even one that was reset since,
 // and has no CA in common with the directory that has shared these files.
 func (d *Directory) IsOfAnotherFleet(shared Files) bool {
-	hadCluster := d.plan.before.Formed || d.plan.has(SyncFile) && !d.IsNew()
+	wasOnHosts := d.plan.has(SyncFile) && !d.IsNew()
+	hadCluster := d.plan.before.Formed || wasOnHosts
 	return hadCluster && !d.hasCAOf(shared)
 }
 
