@@ -145,7 +145,7 @@ scorecard: ## compare gates with direct connections, and that with the committed
 	$(SEEDED) -run '^Test(SeedsRepeat|Scorecard)$$' ./testcluster/simulation -seeded $(if $(filter 1,$(UPDATE)),-update) $(ARGS)
 
 simulate-mutants: ## show that the scorecard catches seeded bugs; MUTANTS=PATTERN
-	go test -count=1 -timeout 0 -v -run '^TestSimulationCatches$$/$(MUTANTS)' ./testcluster/chaos/mutant -refute
+	go test -count=1 -timeout 0 -v -run '^TestSimulationCatches$$/($(MUTANTS))' ./testcluster/chaos/mutant -refute
 
 chaos-mutants: ## show that the chaos suite catches seeded bugs; ARGS="-only NAME,... -quick"
 	@$(CHAOS) mutants -v $(if $(SEED),-seed $(SEED)) $(ARGS)

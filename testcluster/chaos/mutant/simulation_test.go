@@ -15,7 +15,7 @@ func sendCopies(count, condition string) []Change {
 	return []Change{
 		{File: clientSide + "attempt.go", Old: `"fmt"`, New: `"fmt"; "io"`},
 		{File: clientSide + "attempt.go", Old: "g.parseAhead(call)", New: `
-			if dest.local == nil && ` + condition + ` {
+			if dest.local == nil && req.Body != nil && ` + condition + ` {
 				body, _ := io.ReadAll(req.Body)
 				req.Body = io.NopCloser(strings.NewReader(string(body)))
 				for range ` + count + ` {
@@ -154,9 +154,10 @@ var simulationMutants = []Mutant{
 		Changes: replace("internal/health/tracker/stall.go", "return 2 * t.cfg.Prefill", "return ejectAfter"),
 	},
 	{
-		Name:   "kills-during-a-long-prompt",
+		Name:   "gives-up-on-long-work",
 		Faults: withoutFaults,
-		Check:  "a server that works is killed",
+		// It also kills servers, but the scorecard stops at the first seed that breaks an invariant.
+		Check: "a request fails without a fault",
 		Changes: replace(
 			"internal/health/tracker/stall.go",
 			"WorkTime = 300 * time.Second",
