@@ -4,6 +4,7 @@ package splice
 
 import (
 	"cmp"
+	"slices"
 
 	"github.com/hastate/hastate/gate/internal/dialect"
 )
@@ -55,6 +56,13 @@ func (s *Stream) flushFirst(count int) error {
 
 // deliver records events and appends them to s.out.
 func (s *Stream) deliver(events []event) error {
+	// Held output may have megabytes, and growing to that in steps would allocate five times as much.
+	size := 0
+	for i := range events {
+		size += len(events[i].head) + len(events[i].data) + len(events[i].tail)
+	}
+	s.out = slices.Grow(s.out, size)
+
 	for i := range events {
 		e := &events[i]
 		s.countTokens(e)

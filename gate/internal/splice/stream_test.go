@@ -10,6 +10,7 @@ import (
 	"iter"
 	"math/rand/v2"
 	"net/http"
+	"runtime"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -322,6 +323,20 @@ func TestHoldLimit(t *testing.T) {
 			t.Errorf("delivered %d bytes, kept %d, obstacle %v", len(got), s.Kept(), s.Obstacle())
 		}
 	})
+}
+
+// Many streams may release their output at once, at a gate with little memory.
+func TestHeldOutputIsCopiedOnce(t *testing.T) {
+	s := chatStream("", Policy{Hold: true}, prefill.Support{})
+	must(s.Feed([]byte(toolChunk + strings.Repeat(textChunk(strings.Repeat("x", 1000)), 1000))))
+
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	held := must(s.PassThrough())
+	runtime.ReadMemStats(&after)
+	if used := after.TotalAlloc - before.TotalAlloc; len(held) < 1e6 || used > uint64(3*len(held)) {
+		t.Errorf("allocated %d bytes to deliver %d", used, len(held))
+	}
 }
 
 // FuzzStream runs every dialect's request parser, decoder and writer on arbitrary input.

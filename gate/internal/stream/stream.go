@@ -321,6 +321,7 @@ func (s *Stream) flushSteps() { s.deliver(nil) }
 
 // deliverAll delivers events that the gate has written or held. It needs mu.
 func (s *Stream) deliverAll(events []byte) {
+	s.out = slices.Grow(s.out, len(events)) // held output may have megabytes
 	for len(events) > 0 {
 		length := s.framing.EventEnd(events)
 		if length == 0 {

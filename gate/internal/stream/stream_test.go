@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"runtime"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -103,6 +104,19 @@ func relay(x *exchange.Exchange, format *api, stream string, end error) (string,
 	)
 	got, err := io.ReadAll(newStream(x, *format, format.framing(), &http.Response{Body: io.NopCloser(src)}, nil))
 	return string(got), err
+}
+
+func TestHeldOutputIsCopiedOnce(t *testing.T) {
+	events := []byte(strings.Repeat("data: "+strings.Repeat("x", 1000)+"\n\n", 1000))
+	s := newStream(forClient(), api{}, dialect.SSE, &http.Response{}, nil)
+
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	s.deliverAll(events)
+	runtime.ReadMemStats(&after)
+	if used := after.TotalAlloc - before.TotalAlloc; s.Unread() != len(events) || used > uint64(3*len(events)) {
+		t.Errorf("allocated %d bytes to deliver %d of %d", used, s.Unread(), len(events))
+	}
 }
 
 // The API's end marker decides whether a stream is complete, however its connection ends.
