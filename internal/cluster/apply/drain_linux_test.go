@@ -44,10 +44,14 @@ func (s *site) powerOff(address string) (boot func()) {
 	for _, dir := range slices.Backward(slices.Sorted(maps.Keys(m.nodes))) {
 		m.stop(dir)
 	}
+	s.mu.Lock()
 	delete(s.machines, address)
+	s.mu.Unlock()
 	s.settle()
 	return func() {
+		s.mu.Lock()
 		s.machines[address] = m
+		s.mu.Unlock()
 		must(s.t, m.install(m.files))
 		s.settle()
 	}

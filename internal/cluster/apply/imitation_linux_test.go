@@ -77,7 +77,7 @@ type site struct {
 	machines map[string]*machine
 	// changes are those that run on the hosts, where they outlive an interrupted apply.
 	changes sync.WaitGroup
-	// mu guards the machines' files and nodes, and the servers.
+	// mu guards machines, their files and nodes, and the servers.
 	mu sync.Mutex
 	// progress has the lines of the last run.
 	progress []string
