@@ -28,7 +28,8 @@ func TestEmbedding_FromAnotherModule(t *testing.T) {
 	writes(t, filepath.Join(dir, "node.pem"), cert.certPEM(), cert.keyPEM(t))
 	cmd := exec.CommandContext(t.Context(), "go", "run", ".", dir)
 	cmd.Dir, cmd.Env = dir, append(os.Environ(), "GOWORK="+filepath.Join(dir, "go.work"))
-	out, err := cmd.CombinedOutput()
+	cmd.Stderr = t.Output() // the go command reports its downloads there
+	out, err := cmd.Output()
 	if err != nil || string(out) != "held the lease; migrated from bolt to segments\n" {
 		t.Errorf("%v: %s", err, out)
 	}
