@@ -32,13 +32,8 @@ linters:
   settings:
     depguard:
       rules:
-        proto:
-          files: ["**/proto/**"]
-          deny:
-            - pkg: github.com/hastate/hastate/
-              desc: proto imports nothing of ours
         election:
-          files: ["**/election/*.go", "**/rollout/*.go", "!$test"]
+          files: ["**/election/*.go", "**/internal/primary/rollout/*.go", "!$test"]
           deny:
             - pkg: math/rand
               desc: decisions are pure
@@ -54,8 +49,8 @@ linters:
               desc: decisions know no raft
             - pkg: go.etcd.io
               desc: decisions know no store
-        verdict:
-          files: ["**/instance/verdict/*.go", "**/instance/evidence/*.go", "**/internal/health/**", "**/gate/resume/*.go", "!$test"]
+        health:
+          files: ["**/internal/engine/tracker/**", "**/internal/engine/evidence/**", "**/internal/status/condition/**", "**/internal/status/problem/**", "!$test"]
           deny:
             - pkg: math/rand
               desc: decisions are pure
@@ -65,51 +60,37 @@ linters:
               desc: decisions are pure
             - pkg: sync
               desc: decisions are pure
-        gate-internal:
-          files: ["**/gate/internal/**", "!**/gate/internal/gatetest/**", "!$test"]
+        gate-parts:
+          files: ["**/internal/gate/**", "!**/internal/gate/proxy/**", "!$test"]
           deny:
-            - {pkg: github.com/hastate/hastate/gate$, desc: package gate assembles its parts}
+            - {pkg: github.com/hastate/hastate/internal/gate/proxy, desc: package proxy assembles the gate's parts}
         gate-halves:
-          files: ["**/gate/internal/**", "!**/gate/internal/clientside/**", "!**/gate/internal/gatetest/**"]
+          files: ["**/internal/gate/**", "!**/internal/gate/proxy/**", "!**/internal/gate/clientside/**"]
           deny:
-            - {pkg: github.com/hastate/hastate/gate/internal/clientside, desc: only package gate uses the client's side}
+            - {pkg: github.com/hastate/hastate/internal/gate/clientside, desc: only package proxy uses the client's side}
         gate-shared:
-          files: ["**/gate/internal/**", "!**/gate/internal/clientside/**", "!**/gate/internal/serverside/**", "!**/gate/internal/gatetest/**"]
+          files: ["**/internal/gate/**", "!**/internal/gate/proxy/**", "!**/internal/gate/clientside/**", "!**/internal/gate/serverside/**"]
           deny:
-            - {pkg: github.com/hastate/hastate/gate/internal/serverside, desc: what both halves use knows neither}
+            - {pkg: github.com/hastate/hastate/internal/gate/serverside, desc: what both halves use knows neither}
         gate-protocol:
-          files: ["**/gate/internal/protocol/**", "**/gate/internal/routing/**", "**/gate/internal/downstream/**"]
+          files: ["**/internal/gate/protocol/**", "**/internal/gate/routing/**", "**/internal/gate/downstream/**"]
+          list-mode: lax
+          allow: [github.com/hastate/hastate/internal/gate/vip]
           deny:
-            - {pkg: github.com/hastate/hastate/gate/, desc: these are the gate's lowest layer}
+            - {pkg: github.com/hastate/hastate/internal/gate/, desc: these are the gate's lowest layer}
         transport:
           files: ["**/transport/*.go"]
           deny:
-            - pkg: github.com/hastate/hastate/fsm
-              desc: transport carries raft, not our state
-            - pkg: github.com/hastate/hastate/node
-              desc: imports point down
+            - {pkg: github.com/hastate/hastate/fsm, desc: "transport carries raft, not our state"}
         client:
           files: ["**/client/*.go", "**/server/*.go", "!$test"]
           deny:
-            - pkg: github.com/hashicorp
-              desc: what an AI process imports stays light
-            - pkg: go.etcd.io
-              desc: what an AI process imports stays light
-            - pkg: github.com/hastate/hastate/fsm
-              desc: the client knows the API only
-            - pkg: github.com/hastate/hastate/transport
-              desc: the client knows the API only
-            - pkg: github.com/hastate/hastate/node
-              desc: the client knows the API only
-        down:
-          files: ["**/fsm/*.go", "**/snapshot/*.go", "**/internal/storage/**", "**/instance/*.go", "!$test"]
+            - {pkg: github.com/hashicorp, desc: what an AI process imports stays light}
+            - {pkg: go.etcd.io, desc: what an AI process imports stays light}
+        storage:
+          files: ["**/fsm/*.go", "**/snapshot/*.go", "**/internal/storage/**", "**/internal/engine/**", "!$test"]
           deny:
-            - pkg: github.com/hastate/hastate/node
-              desc: imports point down
-            - pkg: github.com/hastate/hastate/client
-              desc: imports point down
-            - pkg: github.com/hastate/hastate/testcluster
-              desc: tests only
+            - {pkg: github.com/hastate/hastate/client, desc: these make no calls to the cluster}
         state:
           files: ["**/internal/state/**", "!$test"]
           list-mode: strict # the state machine reads no clock or randomness and does no I/O
@@ -128,54 +109,15 @@ linters:
             - github.com/hastate/hastate/internal/state/wire$
             - github.com/hastate/hastate/proto/
             - google.golang.org/protobuf/
-        assembly:
-          files: ["**/internal/**", "!**/internal/demo/**", "!**/internal/hanode/**", "!$test"]
-          deny:
-            - pkg: github.com/hastate/hastate/node
-              desc: node assembles the internal packages, and only the programs above it see it
-        base:
-          files: ["**/internal/base/**", "!$test"]
-          list-mode: lax
-          allow: [github.com/hastate/hastate/internal/base/, github.com/hastate/hastate/proto/]
-          deny:
-            - {pkg: github.com/hastate/hastate/, desc: base imports nothing above it}
-        storage:
-          files: ["**/internal/storage/**", "**/internal/process/**", "**/fsm/**", "**/snapshot/**", "!$test"]
-          deny:
-            - {pkg: github.com/hastate/hastate/internal/consensus, desc: imports point down}
-            - {pkg: github.com/hastate/hastate/internal/cluster, desc: imports point down}
-            - {pkg: github.com/hastate/hastate/internal/security, desc: imports point down}
-            - {pkg: github.com/hastate/hastate/internal/backup, desc: imports point down}
-        consensus:
-          files: ["**/internal/storage/**", "**/internal/process/**", "**/internal/consensus/**", "**/internal/security/**", "**/internal/backup/**", "**/fsm/**", "**/snapshot/**", "!$test"]
-          deny:
-            - {pkg: github.com/hastate/hastate/internal/api, desc: imports point down}
-            - {pkg: github.com/hastate/hastate/internal/observe, desc: imports point down}
-            - {pkg: github.com/hastate/hastate/internal/primary, desc: imports point down}
-            - {pkg: github.com/hastate/hastate/internal/cluster/discovery, desc: imports point down}
-            - {pkg: github.com/hastate/hastate/gate, desc: imports point down}
-        cluster:
+        failover:
           files: ["**/internal/cluster/**", "**/internal/primary/**", "!$test"]
           deny:
-            - {pkg: github.com/hastate/hastate/internal/observe, desc: the failover path depends on nothing optional}
             - {pkg: github.com/hastate/hastate/internal/backup, desc: the failover path depends on nothing optional}
         testutil:
-          files: ["!$test", "!**/testcluster/**", "!**/internal/testutil/**", "!**/gate/internal/gatetest/**"]
+          files: ["!$test", "!**/testcluster/**", "!**/internal/testutil/**", "!**/bench/**", "!**/cmd/hanode/chaos.go"]
           list-mode: lax
           deny:
             - {pkg: github.com/hastate/hastate/internal/testutil, desc: tests only}
-            - {pkg: github.com/hastate/hastate/gate/internal/gatetest, desc: tests only}
-        hanode:
-          files: ["!**/cmd/hanode/**", "!**/internal/hanode/**", "!**/cmd/hactl/fleet_request.go", "!$test"]
-          list-mode: lax
-          deny:
-            - {pkg: github.com/hastate/hastate/internal/hanode/, desc: imports point down}
-        cmd:
-          files: ["!**/cmd/**"]
-          list-mode: lax
-          deny:
-            - pkg: github.com/hastate/hastate/cmd
-              desc: nobody imports cmd
     errcheck:
       exclude-functions:
         - fmt.Fprint

@@ -23,7 +23,7 @@ help: ## this list
 CHECKOUT = $(if $(wildcard .git),$(shell git rev-parse HEAD)$(if $(shell git status --porcelain),+dirty))
 BIN ?= bin
 build: ## hanode, hactl and the example text server into bin/
-	go build -buildvcs=auto -ldflags '-X github.com/hastate/hastate/internal/base/build.checkout=$(CHECKOUT)' -o $(BIN)/ ./cmd/hanode ./cmd/hactl ./examples/textserver
+	go build -buildvcs=auto -ldflags '-X github.com/hastate/hastate/internal/base/build.checkout=$(CHECKOUT)' -o $(BIN)/ ./cmd/hanode ./cmd/hactl ./cmd/textserver
 
 test: ## the tests to run before each commit, uncached; HASTATE_TEST_AMOUNT=ci runs as many seeds as CI
 	go test -count=1 ./...
@@ -145,7 +145,7 @@ scorecard: ## compare gates with direct connections, and that with the committed
 	$(SEEDED) -run '^Test(SeedsRepeat|Scorecard)$$' ./testcluster/simulation -seeded $(if $(filter 1,$(UPDATE)),-update) $(ARGS)
 
 simulate-mutants: ## show that the scorecard catches seeded bugs; MUTANTS=PATTERN
-	go test -count=1 -timeout 0 -v -run '^TestSimulationCatches$$/($(MUTANTS))' ./testcluster/chaos/mutant -refute
+	go test -count=1 -timeout 0 -v -run '^TestSimulationCatches$$/($(MUTANTS))' ./internal/testutil/chaos/mutant -refute
 
 chaos-mutants: ## show that the chaos suite catches seeded bugs; ARGS="-only NAME,... -quick"
 	@$(CHAOS) mutants -v $(if $(SEED),-seed $(SEED)) $(ARGS)
@@ -171,8 +171,8 @@ verify: tools ## what is generated or tidied must be what is committed
 	PATH="$(TOOLS):$$PATH" buf format --diff --exit-code >/dev/null
 	PATH="$(TOOLS):$$PATH" buf generate
 	go mod tidy
-	git diff --exit-code -- proto internal/oippb internal/api/httpapi/generated go.mod go.sum
-	! git ls-files --others --exclude-standard -- proto internal/api/httpapi/generated | grep .
+	git diff --exit-code -- proto internal/peerpb internal/engine/preset/oippb internal/api/httpapi/generated go.mod go.sum
+	! git ls-files --others --exclude-standard -- proto internal/peerpb internal/api/httpapi/generated | grep .
 	$(MAKE) breaking
 
 breaking: tools ## the API and the log records may only grow
@@ -190,7 +190,7 @@ govulncheck: $(TOOLS)/govulncheck-$(GOVULNCHECK_VERSION) ## known vulnerabilitie
 
 golden: export HASTATE_GOLDEN_DIR := $(CURDIR)/internal/testutil/compat/testdata/golden
 golden: tools ## at a release: record its names, Python API and protobuf schema; never removes a line
-	go test -count=1 -run '^TestCompat_' ./cmd/... ./instance ./node ./internal/api/httpapi ./internal/testutil/compat
+	go test -count=1 -run '^TestCompat_' ./cmd/... ./internal/engine/adapter ./node ./internal/api/httpapi ./internal/testutil/compat
 	python=$$(python/scripts/environment.sh) && cd python && "$$python" -m pytest -q tests/test_compat.py
 	$(TOOLS)/buf build --exclude-source-info -o proto/released/v$(VERSION).binpb
 
@@ -202,7 +202,7 @@ version: ## set the version of the programs, packages, wheel and chart; VERSION=
 	sed -i -E 's/^(version|appVersion): .*/\1: $(VERSION)/' deploy/helm/hastate/Chart.yaml
 
 docs: ## regenerate docs/reference from the help texts, the sample configuration and the metrics
-	go test -count=1 -run '^TestReferenceDocs$$' ./cmd/hactl ./cmd/hanode ./node ./gate/internal/inference -args -update-docs
+	go test -count=1 -run '^TestReferenceDocs$$' ./cmd/hactl ./cmd/hanode ./node ./internal/gate/inference -args -update-docs
 
 tidy: ## go mod tidy
 	go mod tidy

@@ -1,11 +1,15 @@
 version: v2
 plugins:
+  # What only nodes and gates say to each other is no public API.
   - local: ["go", "tool", "protoc-gen-go"]
     out: .
-    opt: module=github.com/hastate/hastate
+    opt: &go_packages
+      - module=github.com/hastate/hastate
+      - Mhastate/v1/internal.proto=github.com/hastate/hastate/internal/peerpb;peerpb
+      - Mhastate/v1/app_gate.proto=github.com/hastate/hastate/internal/peerpb;peerpb
   - local: ["go", "tool", "protoc-gen-go-grpc"]
     out: .
-    opt: module=github.com/hastate/hastate
+    opt: *go_packages
   # The HTTP/JSON API. Its code is standalone, so that the public proto package does not import the gateway.
   - local: ["go", "tool", "protoc-gen-grpc-gateway"]
     out: internal/api/httpapi/generated

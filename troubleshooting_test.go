@@ -14,7 +14,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/status/problem"
 )
 
 var (

@@ -34,7 +34,7 @@ import (
 	"github.com/hastate/hastate/bench/report"
 	"github.com/hastate/hastate/bench/survival"
 	"github.com/hastate/hastate/bench/system"
-	"github.com/hastate/hastate/testcluster/chaos/model"
+	"github.com/hastate/hastate/internal/testutil/chaos/model"
 )
 
 // exitUsage is for arguments that are wrong.

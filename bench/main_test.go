@@ -17,7 +17,7 @@ import (
 	"github.com/hastate/hastate/bench/front"
 	"github.com/hastate/hastate/bench/limit"
 	"github.com/hastate/hastate/bench/system"
-	"github.com/hastate/hastate/testcluster/chaos/model"
+	"github.com/hastate/hastate/internal/testutil/chaos/model"
 )
 
 // TestMain: the test program is also the servers that it starts.

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hastate/hastate/internal/security/expiry"
+	"github.com/hastate/hastate/internal/security/auth"
 )
 
 const (
@@ -36,7 +36,7 @@ func (f *fileCredentials) closeWhenRenewed(conn net.Conn, leaf *x509.Certificate
 	c := &renewingConn{Conn: conn, files: f, leaf: leaf}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	wait := time.Until(expiry.WarnAt(leaf, leaf.NotAfter)) - renewalLead
+	wait := time.Until(auth.ExpiryWarning(leaf, leaf.NotAfter)) - renewalLead
 	c.timer = time.AfterFunc(max(wait, renewalInterval), c.checkFiles)
 	return c
 }
@@ -71,7 +71,7 @@ func (c *Client) withExpiry(cause error) error {
 	if !ok || files.files.Cert == "" {
 		return cause
 	}
-	if err := expiry.Check(files.lastGood.Load().Certificates[0].Leaf); err != nil {
+	if err := auth.CheckExpiry(files.lastGood.Load().Certificates[0].Leaf); err != nil {
 		return fmt.Errorf("%w: renew %s: %w", err, files.files.Cert, cause)
 	}
 	return cause

@@ -21,7 +21,6 @@ import (
 	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/state"
 	"github.com/hastate/hastate/internal/storage/boltfile"
-	"github.com/hastate/hastate/internal/storage/diskerr"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -257,7 +256,7 @@ func openError(path string, err error) error {
 	switch {
 	case errors.Is(err, berrors.ErrTimeout):
 		return fmt.Errorf("open state file %s: %w: is another hanode running on this data directory?", path, ErrLocked)
-	case diskerr.FromHost(err), errors.Is(err, fs.ErrNotExist):
+	case fsutil.FromHost(err), errors.Is(err, fs.ErrNotExist):
 		return fmt.Errorf("open state file %s: %w", path, err)
 	}
 	return fmt.Errorf("open state file %s: %w: %w: %s", path, ErrDamaged, err, adviceDamaged)

@@ -11,9 +11,9 @@ import (
 	bolt "go.etcd.io/bbolt"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/hastate/hastate/internal/base/fsutil"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/state"
-	"github.com/hastate/hastate/internal/storage/diskerr"
 )
 
 // batch is what one flush writes: a layer, the writers that changed, and the
@@ -291,7 +291,7 @@ func finalIfVisible(db *bolt.DB, id int, err error) error {
 		return nil
 	}) // if it fails, assume the worst
 	if visible || errors.Is(err, ErrDamaged) {
-		return diskerr.Final(err)
+		return fsutil.Final(err)
 	}
 	return err
 }

@@ -13,11 +13,11 @@ import (
 
 	bolt "go.etcd.io/bbolt"
 
-	"github.com/hastate/hastate/internal/storage/diskerr"
+	"github.com/hastate/hastate/internal/base/fsutil"
 )
 
 func TestFlush_IsRetriedUnlessItsMetaPageWasWritten(t *testing.T) {
-	retrier := &diskerr.Retrier{Logger: slog.New(slog.DiscardHandler)}
+	retrier := &fsutil.Retrier{Logger: slog.New(slog.DiscardHandler)}
 	retrier.Enable(t.Context())
 	options := quiet(filepath.Join(memoryDir(t), "state.db"))
 	options.Retry, options.Halt = retrier.Do, func(error) {}

@@ -1,190 +1,73 @@
 // SPDX-License-Identifier: Apache-2.0
 
+// Package instance has the types with which a program that embeds a node attaches a model server.
+// Set a [Config] as node.InstanceConfig.Attach.
+//
+// Each type is an alias. Its fields are described at the type that it names.
 package instance
 
-import (
-	"cmp"
-	"context"
-	"fmt"
-	"math"
-	"slices"
-	"time"
+import "github.com/hastate/hastate/internal/engine/adapter"
 
-	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/instance/evidence"
-	"github.com/hastate/hastate/internal/health/condition"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+// Config says where a model server is, and how its node checks, promotes and fences it.
+type Config = adapter.Config
+
+// The values of Config.Kind. The name of a preset, such as "vllm", is a kind too.
+const (
+	// KindGRPC is a server that implements InstanceService.
+	KindGRPC = adapter.KindGRPC
+	// KindHTTP is an unmodified server with a health URL.
+	KindHTTP = adapter.KindHTTP
+	// KindTCP is an unmodified server of which only the port is known.
+	KindTCP = adapter.KindTCP
 )
 
-// ErrRestart is a model server that can be given another model only by whoever starts it. It
-// matches hastate.ErrPrecondition.
-var ErrRestart = fmt.Errorf("%w: the model server must be restarted", hastate.ErrPrecondition)
+// Fence is how a former primary is kept from serving.
+type Fence = adapter.Fence
 
-// ErrWhichModel is a load of a model that nobody has named. It matches hastate.ErrPrecondition.
-var ErrWhichModel = fmt.Errorf("%w: no model to load is configured", hastate.ErrPrecondition)
+// The values of Config.Fence.
+const (
+	// FenceAuto lets the node choose. The empty value means the same.
+	FenceAuto = adapter.FenceAuto
+	// FenceGate stops the server's requests at the node's gate. The server keeps running.
+	FenceGate = adapter.FenceGate
+	// FenceKill stops the server's own work, with the demote hook, an abort call or a kill.
+	FenceKill = adapter.FenceKill
+)
 
-// Instance is a model server as its node sees it.
-type Instance interface {
-	// Info says what the server is and what it can do.
-	Info(ctx context.Context) (Info, error)
-	// Watch reports the status as soon as it is known, on every change and at
-	// least once an interval, until ctx ends; it returns ctx's error. report must
-	// not block for long: it delays the next report.
-	Watch(ctx context.Context, report func(Status)) error
-	// Probe asks the server whether it is READY now, however new the last report is. An error says
-	// why it is not, or that it has not answered in the time of a look.
-	Probe(ctx context.Context) error
-	// Canary has the server do a small unit of work, for a server that is READY: one whose engine
-	// hangs may say that, too. nil also if it can be asked for none, or has too much to do for one.
-	Canary(ctx context.Context) error
-	// Clock is a reading of the server's own clock, for Promotion.Clock, and how long
-	// ago it was received when Clock returned; 0 if the server shows none. If the newest
-	// one is older than maxAge, the server is asked until ctx ends; an older reading
-	// has to do after that. An error: it could not be asked whether it shows one.
-	Clock(ctx context.Context, maxAge time.Duration) (reading uint64, age time.Duration, err error)
-	// Load brings a model into memory. ErrPrecondition if the server cannot.
-	Load(ctx context.Context, model *pb.ModelRef) error
-	// Promote makes the server the primary under an epoch and verifies it. It
-	// returns the model that is served, nil if the server does not say.
-	Promote(ctx context.Context, p Promotion) (*pb.ModelRef, error)
-	// Demote ends primaryship: after a success the server does no more work under
-	// the epoch. Demoting a server that is gone succeeds.
-	Demote(ctx context.Context, d Demotion) error
-	// Close frees the connections. It is idempotent.
-	Close() error
-}
+// Standby is what a model server does while another instance is the primary.
+type Standby = adapter.Standby
 
-// Info is what a server says of itself.
-type Info struct {
-	Engine        string
-	EngineVersion string
-	Capabilities  []pb.Capability
-}
+// The values of Config.Standby.
+const (
+	// StandbyHot keeps the model loaded. The empty value means the same.
+	StandbyHot = adapter.StandbyHot
+	// StandbySleep has the server free its accelerator memory. The preset must support that.
+	StandbySleep = adapter.StandbySleep
+)
 
-// Has reports whether the server declared a capability.
-func (i Info) Has(c pb.Capability) bool { return slices.Contains(i.Capabilities, c) }
+// Hooks are the commands that promote and demote a server.
+type Hooks = adapter.Hooks
 
-// Status is how an instance stands.
-type Status struct {
-	State pb.InstanceState
-	// Gone: the process certainly is gone. State is DOWN then, or FAILED if it is not started
-	// again by itself.
-	Gone bool
-	// Stopped marks a cold standby whose process is stopped on purpose. State is WARM then.
-	Stopped bool
-	// Role is what the server was told to be, as far as is known.
-	Role pb.Role
-	// Model is the first model in memory, nil if none is known.
-	Model *pb.ModelRef
-	// Started is what the server was started with last, if Load starts it anew with another model,
-	// whatever its state; else nil.
-	Started *pb.ModelRef
-	// Models are all models in memory, at most maxModels.
-	Models   []*pb.ModelRef
-	InFlight uint32
-	Queued   uint32
-	// Steps grows with each unit of work; 0 for servers that do not count.
-	Steps uint64
-	// Coarse is set if Steps may stand still while the engine works, as when it counts only
-	// finished requests.
-	Coarse bool
-	// Epoch is the newest that the server has accepted, 0 if none.
-	Epoch uint64
-	// Reason is why, for people.
-	Reason string
-	// Code is why, for hastate's own decisions. Other implementations of Instance leave it empty.
-	Code condition.Code
-	// SpareState is the state of a server on spare GPUs, and otherwise empty.
-	SpareState string
-	// Cause is the kind of evidence behind State, one of a few words, and Still for how long the
-	// engine has certainly made no step with requests running. Only presets have Still, and
-	// causes other than silence: see package verdict.
-	Cause string
-	Still time.Duration
-	// Silent is, with State DOWN, for how long a server that had answered has owed an answer: from
-	// when the first one was due, so that it does not begin before the server was in trouble. 0 if
-	// it is gone. With State FAILED it is for how long nothing has shown that an engine without
-	// requests works.
-	Silent time.Duration
-	// Suspicion is why a server that is READY is ejected.
-	Suspicion evidence.Suspicion
-	// Disconnects counts the connections to a server of KindGRPC that have ended. When it changes,
-	// a new process may be answering, even if the port never closed.
-	Disconnects uint64
-}
+// Stall says how long an engine may make no progress.
+type Stall = adapter.Stall
 
-// Promotion is the order to become the primary.
-type Promotion struct {
-	// Group is "default" if empty.
-	Group string
-	Epoch uint64
-	// Lease is how long it is valid from Clock on; 0: the server is not to count it.
-	Lease time.Duration
-	// Clock is what the server's own clock showed before Lease was worked out: the server counts
-	// from there, however late the order comes; 0: not known, Lease counts from the receipt.
-	Clock uint64
-	// Model is what is to be served, nil for whatever there is.
-	Model *pb.ModelRef
-	// Timeout is the time that the server or its hook gets. The call's deadline should be later, so
-	// that the result can be verified. With 0, that time is taken from the deadline.
-	Timeout time.Duration
-}
+// Canary says which test request an idle server gets, and when.
+type Canary = adapter.Canary
 
-// serverContext bounds the server's part of a promotion. look is the timeout of the verification.
-func (p Promotion) serverContext(ctx context.Context, look time.Duration) (context.Context, context.CancelFunc) {
-	if p.Timeout > 0 {
-		return context.WithTimeout(ctx, p.Timeout)
-	}
-	return reserve(ctx, look)
-}
+// Instance is a model server as its node sees it. node.InstanceConfig.Open returns one.
+type Instance = adapter.Instance
 
-// Demotion is the order to stop being the primary.
-type Demotion struct {
-	// Group is "default" if empty.
-	Group string
-	Epoch uint64
-	// Mode is ABORT if unspecified.
-	Mode pb.DemoteMode
-	// Deadline is after what time running work is ended even in DRAIN mode; 0:
-	// DefaultDemoteTimeout.
-	Deadline time.Duration
-	// Idle: whoever brings the server its requests has seen the last of them end. That is believed
-	// of a server that does not show its work.
-	Idle bool
-}
+// Info is the result of Instance.Info.
+type Info = adapter.Info
 
-// isReady is the error of a look at a server that is to be READY.
-func isReady(state pb.InstanceState, reason string) error {
-	if state == pb.InstanceState_INSTANCE_STATE_READY {
-		return nil
-	}
-	return fmt.Errorf("%w: the model server is not healthy: %s", hastate.ErrPrecondition, text(reason))
-}
+// Status is what Instance.Watch reports.
+type Status = adapter.Status
 
-func (p Promotion) checked() (Promotion, error) {
-	p.Group = cmp.Or(p.Group, hastate.DefaultGroup)
-	if p.Epoch == 0 {
-		return p, fmt.Errorf("%w: a promotion needs the epoch of its grant, not 0", hastate.ErrInvalid)
-	}
-	if p.Lease < 0 || (p.Lease > 0 && p.Lease < time.Millisecond) || p.Lease.Milliseconds() > math.MaxUint32 {
-		return p, fmt.Errorf("%w: lease %v of a promotion must be 0 or between 1ms and 49 days",
-			hastate.ErrInvalid, p.Lease)
-	}
-	return p, nil
-}
+// Promotion is the argument of Instance.Promote.
+type Promotion = adapter.Promotion
 
-func (d Demotion) checked() (Demotion, error) {
-	d.Group = cmp.Or(d.Group, hastate.DefaultGroup)
-	if d.Mode == pb.DemoteMode_DEMOTE_MODE_UNSPECIFIED {
-		d.Mode = pb.DemoteMode_DEMOTE_MODE_ABORT
-	}
-	d.Deadline = cmp.Or(d.Deadline, DefaultDemoteTimeout)
-	if d.Epoch == 0 {
-		return d, fmt.Errorf("%w: a demotion needs the epoch being revoked, not 0", hastate.ErrInvalid)
-	}
-	if d.Deadline < time.Millisecond || d.Deadline.Milliseconds() > math.MaxUint32 {
-		return d, fmt.Errorf("%w: deadline %v of a demotion must be between 1ms and 49 days",
-			hastate.ErrInvalid, d.Deadline)
-	}
-	return d, nil
-}
+// Demotion is the argument of Instance.Demote.
+type Demotion = adapter.Demotion
+
+// Open returns the Instance for cfg. It is the default of node.InstanceConfig.Open.
+func Open(cfg Config) (Instance, error) { return adapter.Open(cfg) }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/api"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/holder"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -41,8 +42,8 @@ func (h holders) For(group string) (api.Holder, bool) {
 }
 
 // Drains is how the instances of this node drain, and what was taken back of that.
-func (h holders) Drains() *pb.DrainsResponse {
-	all := &pb.DrainsResponse{
+func (h holders) Drains() *peerpb.DrainsResponse {
+	all := &peerpb.DrainsResponse{
 		BackupsConfigured: map[string]bool{h.n.cfg.NodeID: h.n.cfg.Backup.To != ""},
 		Warnings:          h.n.backups.Warnings(),
 	}
@@ -89,7 +90,7 @@ type peerHolder struct {
 	h *holder.Holder
 }
 
-func (p peerHolder) Canvass(ctx context.Context, req *pb.CanvassRequest) (*pb.CanvassResponse, error) {
+func (p peerHolder) Canvass(ctx context.Context, req *peerpb.CanvassRequest) (*peerpb.CanvassResponse, error) {
 	r := p.h.Canvass(ctx, req)
 	p.n.impairment.Describe(cmp.Or(req.GetGroup(), hastate.DefaultGroup), r)
 	p.n.describeForSpares(cmp.Or(req.GetGroup(), hastate.DefaultGroup), req, r)
@@ -107,28 +108,31 @@ func (p peerHolder) Canvass(ctx context.Context, req *pb.CanvassRequest) (*pb.Ca
 	return r, nil
 }
 
-func (p peerHolder) Nominate(ctx context.Context, req *pb.NominateRequest) (*pb.NominateResponse, error) {
+func (p peerHolder) Nominate(ctx context.Context, req *peerpb.NominateRequest) (*peerpb.NominateResponse, error) {
 	if !p.n.consensus.Serving() {
 		// It could not renew: its proposals wait behind that write, if it leads or
 		// led, and it learns of nothing that is committed.
-		return &pb.NominateResponse{Reason: reasonStalled}, nil
+		return &peerpb.NominateResponse{Reason: reasonStalled}, nil
 	}
 	if p.n.missedChanges().server && !req.GetForce() {
-		return &pb.NominateResponse{Reason: reasonOldServer}, nil
+		return &peerpb.NominateResponse{Reason: reasonOldServer}, nil
 	}
 	return p.h.Nominate(ctx, req), nil
 }
 
-func (p peerHolder) Granted(ctx context.Context, req *pb.GrantedRequest) (*pb.GrantedResponse, error) {
+func (p peerHolder) Granted(ctx context.Context, req *peerpb.GrantedRequest) (*peerpb.GrantedResponse, error) {
 	p.h.Granted(ctx, req.GetGroup())
-	return &pb.GrantedResponse{}, nil
+	return &peerpb.GrantedResponse{}, nil
 }
 
-func (p peerHolder) Fence(ctx context.Context, req *pb.FenceRequest) (*pb.FenceResponse, error) {
+func (p peerHolder) Fence(ctx context.Context, req *peerpb.FenceRequest) (*peerpb.FenceResponse, error) {
 	return p.h.Fence(ctx, req), nil
 }
 
-func (p peerHolder) CancelDrain(ctx context.Context, req *pb.CancelDrainRequest) (*pb.CancelDrainResponse, error) {
+func (p peerHolder) CancelDrain(
+	ctx context.Context,
+	req *peerpb.CancelDrainRequest,
+) (*peerpb.CancelDrainResponse, error) {
 	return p.h.CancelDrain(ctx, req), nil
 }
 

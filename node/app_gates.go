@@ -7,8 +7,8 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/internal/api/appgate"
+	"github.com/hastate/hastate/internal/gate/proxy"
 )
 
 // newAppGates returns the service that application gates call.
@@ -26,12 +26,12 @@ func (n *Node) newAppGates() *appgate.Server {
 }
 
 // appTable returns what this node knows, also if that is only what it had on disk.
-func (n *Node) appTable() *gate.AppTable {
+func (n *Node) appTable() *proxy.AppTable {
 	if n.gate == nil || n.gateReloader.Retiring() {
 		return nil
 	}
 	own := n.helloToMember().GetGate()
-	peers := map[string]gate.Peer{
+	peers := map[string]proxy.Peer{
 		n.cfg.NodeID: {Address: own.GetAddress(), Pass: own.GetPass(), Certificate: string(own.GetCertificateSha256())},
 	}
 	maps.Copy(peers, n.gates.all())

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate/internal/api/rpc"
-	"github.com/hastate/hastate/internal/security/audit"
+	"github.com/hastate/hastate/internal/observe/audit"
 	"github.com/hastate/hastate/internal/security/auth"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )

@@ -10,9 +10,9 @@ import (
 
 	"google.golang.org/grpc/credentials"
 
-	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/security/tlscert"
+	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

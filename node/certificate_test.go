@@ -28,8 +28,8 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/internal/cluster/discovery"
+	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/security/tlscert"
 )
 
@@ -419,7 +419,7 @@ func TestCertificate_OfTheGate(t *testing.T) {
 	cfg.Gate = GateConfig{
 		Listen:      "127.0.0.1:0",
 		Certificate: c,
-		Settings:    gate.Settings{TLS: c.Serving(), Limits: gate.DefaultLimits},
+		Settings:    proxy.Settings{TLS: c.Serving(), Limits: proxy.DefaultLimits},
 	}
 	n := opens(t, cfg)
 	served := make(chan error, 1)

@@ -15,8 +15,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/internal/process/child"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/engine/child"
 	"github.com/hastate/hastate/internal/testutil/compat"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
@@ -36,7 +36,7 @@ func runFullNode(t *testing.T) *Node {
 	c.Gate.Limits.HoldTime = 50 * time.Millisecond
 	c.Instances = []InstanceConfig{{
 		Group: "chat", Address: server.Listener.Addr().String(), Metrics: process.Metrics("chat"),
-		Attach: instance.Config{Kind: "http", Target: server.URL, Hooks: instance.Hooks{Demote: []string{"true"}}},
+		Attach: adapter.Config{Kind: "http", Target: server.URL, Hooks: adapter.Hooks{Demote: []string{"true"}}},
 	}}
 	c.Gate.Group = "vacant"
 	n := opens(t, c)

@@ -24,6 +24,7 @@ import (
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/cluster/member"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/primary/holder"
 	"github.com/hastate/hastate/internal/storage/datadir"
 	"github.com/hastate/hastate/internal/storage/logstore"
@@ -150,7 +151,7 @@ type InstanceConfig struct {
 	// GRPCAddress is where the gate sends gRPC calls, if not to Address.
 	GRPCAddress string
 	Tags        *pb.InstanceTags
-	// Capacity and Weight are for balanced routes: see gate.Instance.
+	// Capacity and Weight are for balanced routes: see proxy.Instance.
 	Capacity int
 	Weight   float64
 	// Attach says how it is watched and told of its role.
@@ -239,7 +240,7 @@ func (c Config) withDefaults() Config {
 			c.Instances[i].Group = hastate.DefaultGroup
 		}
 		if c.Instances[i].Open == nil {
-			c.Instances[i].Open = instance.Open
+			c.Instances[i].Open = adapter.Open
 		}
 		c.Instances[i].Attach.Killable = c.Instances[i].Attach.Killable || c.Instances[i].Kill != nil
 		c.Instances[i].Attach.Fence = c.FenceOf(c.Instances[i])
@@ -305,7 +306,7 @@ func (c Config) Validate() error {
 		errs = append(errs, in.validateAddresses(i, c.Gate.Listen != "")...)
 		switch v := in.Version; {
 		case v == nil:
-		case in.Attach.Kind == instance.KindGRPC:
+		case in.Attach.Kind == adapter.KindGRPC:
 			add("instance %d: a server of kind grpc reports its own model: remove the version", i)
 		case v.GetName() == "" || v.GetVersion() == "":
 			add("instance %d: version %q:%q must be NAME:VERSION, as it is registered", i, v.GetName(), v.GetVersion())
@@ -330,7 +331,7 @@ func (in InstanceConfig) validateAddresses(i int, hasGate bool) []error {
 		errs = append(errs, checkAddress(fmt.Sprintf("instance %d: gRPC", i), in.GRPCAddress, false))
 	}
 	err := input.RefuseURL(in.Attach.Target)
-	if err != nil && slices.Contains([]string{instance.KindGRPC, instance.KindTCP, "grpc-health"}, in.Attach.Kind) {
+	if err != nil && slices.Contains([]string{adapter.KindGRPC, adapter.KindTCP, "grpc-health"}, in.Attach.Kind) {
 		errs = append(errs, fmt.Errorf("instance %d: kind %s: target %w", i, in.Attach.Kind, err))
 	}
 	return errs

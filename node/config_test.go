@@ -11,14 +11,14 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/engine/adapter"
 )
 
 func validConfig() Config {
 	return Config{
 		NodeID: "n1", DataDir: "/data", Listen: "127.0.0.1:7000", HTTPListen: "127.0.0.1:7001", BootstrapExpect: 3,
 		Join:      []string{"127.0.0.1:7002", "localhost:7003"},
-		Instances: []InstanceConfig{{Attach: instance.Config{Kind: "grpc", Target: "127.0.0.1:9000"}}},
+		Instances: []InstanceConfig{{Attach: adapter.Config{Kind: "grpc", Target: "127.0.0.1:9000"}}},
 	}
 }
 

@@ -5,8 +5,8 @@ package node
 import (
 	"context"
 
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/tasks"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/observe/drill"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -18,7 +18,7 @@ type drillFaults struct {
 }
 
 // addInstance offers a model server to kill-server drills if this node can restart it.
-func (f *drillFaults) addInstance(group string, in instance.Instance) {
+func (f *drillFaults) addInstance(group string, in adapter.Instance) {
 	if r, ok := in.(drill.Restarter); ok {
 		if f.restarters == nil {
 			f.restarters = map[string]drill.Restarter{}

@@ -4,7 +4,7 @@ package node
 
 import (
 	"github.com/hastate/hastate/internal/base/tasks"
-	"github.com/hastate/hastate/internal/security/erase"
+	"github.com/hastate/hastate/internal/storage/erase"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

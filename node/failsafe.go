@@ -10,8 +10,8 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/gate"
-	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/primary/failsafe"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -55,10 +55,10 @@ func (n *Node) askPromise(ctx context.Context, voter string, req *pb.PromiseRequ
 
 // maxPause is how long an instance's responses may wait for a lapsed lease to return.
 func (n *Node) maxPause(in InstanceConfig) time.Duration {
-	if in.Attach.Fence != instance.FenceGate {
+	if in.Attach.Fence != adapter.FenceGate {
 		return 0
 	}
-	return cmp.Or(n.cfg.Gate.Limits.HoldTime, gate.DefaultLimits.HoldTime)
+	return cmp.Or(n.cfg.Gate.Limits.HoldTime, proxy.DefaultLimits.HoldTime)
 }
 
 // leaseServer implements pb.LeaseServiceServer.

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/observe/probe"
 )
 
@@ -22,10 +22,10 @@ func FuzzHTTP(f *testing.F) {
 		{
 			Group:   "g",
 			Address: "127.0.0.1:1",
-			Attach: instance.Config{
+			Attach: adapter.Config{
 				Kind:   "tcp",
 				Target: "127.0.0.1:1",
-				Hooks:  instance.Hooks{Demote: []string{"true"}},
+				Hooks:  adapter.Hooks{Demote: []string{"true"}},
 			},
 		},
 	}

@@ -16,13 +16,15 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate/gate"
-	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/engine/kinds"
+	"github.com/hastate/hastate/internal/engine/preset"
+	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	"github.com/hastate/hastate/internal/primary/holder"
-	"github.com/hastate/hastate/internal/servers"
 	"github.com/hastate/hastate/internal/storage/datadir"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -60,7 +62,7 @@ func (c GateConfig) validate(allowPlaintext bool) []error {
 			"give the gate a certificate, or allow plaintext explicitly",
 			c.Listen))
 	}
-	for _, r := range append([]gate.Route{{Fallback: c.Fallback}}, c.Routes...) {
+	for _, r := range append([]proxy.Route{{Fallback: c.Fallback}}, c.Routes...) {
 		u, err := url.Parse(r.Fallback.URL())
 		if err == nil && u.Scheme == "http" && !allowPlaintext && !input.Loopback(u.Hostname()) {
 			errs = append(errs, fmt.Errorf("gate fallback host %q is not loopback and its URL has no TLS: "+
@@ -76,7 +78,7 @@ func (n *Node) openGate() error {
 	if n.gateListener == nil {
 		return nil
 	}
-	cfg := gate.Config{
+	cfg := proxy.Config{
 		Settings:   n.cfg.Gate.Settings,
 		Node:       n.cfg.NodeID,
 		Cluster:    groupsSeen{n},
@@ -108,7 +110,7 @@ func (n *Node) openGate() error {
 		if err != nil {
 			return err
 		}
-		cfg.Instances = append(cfg.Instances, gate.Instance{
+		cfg.Instances = append(cfg.Instances, proxy.Instance{
 			Group:            in.Group,
 			Address:          in.Address,
 			GRPCAddress:      in.GRPCAddress,
@@ -118,11 +120,11 @@ func (n *Node) openGate() error {
 			Kind:             in.Attach.Kind,
 			Capacity:         in.Capacity,
 			Weight:           in.Weight,
-			Status:           func() gate.InstanceStatus { return n.instanceStatus(in.Group) },
+			Status:           func() proxy.InstanceStatus { return n.instanceStatus(in.Group) },
 			Version:          func() string { return n.modelVersion(in) },
 			LoadedModels:     n.loadedModels(in),
 			SurvivesDemotion: survivesDemotion(in),
-			RewriteHost:      servers.Of(in.Attach.Kind).LocalHostOnly,
+			RewriteHost:      kinds.Of(in.Attach.Kind).LocalHostOnly,
 			// The holder is there before anything is served.
 			Lease:  func() (uint64, bool) { return n.gateLease(in.Group) },
 			Holds:  func(epoch uint64) bool { return n.holds(in.Group, epoch) },
@@ -139,7 +141,7 @@ func (n *Node) openGate() error {
 	}
 	err := n.openGateClient(&cfg)
 	if err == nil {
-		n.gate, err = gate.New(cfg)
+		n.gate, err = proxy.New(cfg)
 	}
 	return err
 }
@@ -199,14 +201,14 @@ func (n *Node) requestsOf(group string) holder.Requests {
 		return nil
 	}
 	fences := slices.ContainsFunc(n.cfg.Instances, func(in InstanceConfig) bool {
-		return in.Group == group && in.Attach.Fence == instance.FenceGate
+		return in.Group == group && in.Attach.Fence == adapter.FenceGate
 	})
 	return requests{node: n, gate: n.gate, group: group, fences: fences}
 }
 
 type requests struct {
 	node   *Node
-	gate   *gate.Gate
+	gate   *proxy.Gate
 	group  string
 	fences bool
 }
@@ -234,17 +236,17 @@ func (r requests) Cut() { r.gate.Cut(r.group) }
 // groupsSeen is what the gate knows of the cluster.
 type groupsSeen struct{ n *Node }
 
-// Primary implements gate.Cluster.
-func (s groupsSeen) Primary(group string) gate.Primary {
+// Primary implements proxy.Cluster.
+func (s groupsSeen) Primary(group string) proxy.Primary {
 	p := s.n.sighted(group, s.recorded(group))
 	s.n.addOutlook(group, &p)
 	return p
 }
 
 // recorded is the primary that the local state shows.
-func (s groupsSeen) recorded(group string) gate.Primary {
+func (s groupsSeen) recorded(group string) proxy.Primary {
 	g, ok := s.n.machine.Group(group)
-	p := gate.Primary{Epoch: g.GetEpoch(), Holder: g.GetHolder(), Exists: ok}
+	p := proxy.Primary{Epoch: g.GetEpoch(), Holder: g.GetHolder(), Exists: ok}
 	if !ok {
 		ready, _ := s.n.Ready()
 		p.Exists = !ready
@@ -263,7 +265,7 @@ func (s groupsSeen) recorded(group string) gate.Primary {
 	return p
 }
 
-// Standbys implements gate.Cluster. Gates at the main site send no read requests to another site.
+// Standbys implements proxy.Cluster. Gates at the main site send no read requests to another site.
 func (s groupsSeen) Standbys(group string) []string {
 	ready := s.ready(group)
 	offSite := s.n.members.OffSite()
@@ -290,7 +292,7 @@ func (s groupsSeen) ready(group string) []string {
 	return ready
 }
 
-// candidates implements gate.Config.Candidates.
+// candidates implements proxy.Config.Candidates.
 func (s groupsSeen) candidates(group string) []string {
 	g, _ := s.n.machine.Group(group)
 	r, _ := s.n.machine.Rollout(group)
@@ -299,44 +301,44 @@ func (s groupsSeen) candidates(group string) []string {
 		func(id string) bool { return !slices.Contains(ready, id) })
 }
 
-// Peer implements gate.Cluster.
-func (s groupsSeen) Peer(node string) (gate.Peer, bool) {
+// Peer implements proxy.Cluster.
+func (s groupsSeen) Peer(node string) (proxy.Peer, bool) {
 	if node == s.n.cfg.NodeID {
-		return gate.Peer{Address: s.n.gateAdvertise()}, true
+		return proxy.Peer{Address: s.n.gateAdvertise()}, true
 	}
 	return s.n.gates.find(node)
 }
 
-// Changed implements gate.Cluster. Gates that move are found by the next attempt.
+// Changed implements proxy.Cluster. Gates that move are found by the next attempt.
 func (s groupsSeen) Changed() <-chan struct{} { return s.n.machine.Changed() }
 
 // gates are those of the other nodes, as they have said.
 type gates struct {
 	mu    sync.RWMutex
-	known map[string]gate.Peer
+	known map[string]proxy.Peer
 	// replaced counts the changes of known gates.
 	replaced atomic.Uint64
 }
 
-func (g *gates) find(node string) (gate.Peer, bool) {
+func (g *gates) find(node string) (proxy.Peer, bool) {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	p, ok := g.known[node]
 	return p, ok
 }
 
-func (g *gates) all() map[string]gate.Peer {
+func (g *gates) all() map[string]proxy.Peer {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	return maps.Clone(g.known)
 }
 
 // learn reports whether that is news.
-func (g *gates) learn(node string, p gate.Peer) bool {
+func (g *gates) learn(node string, p proxy.Peer) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.known == nil {
-		g.known = map[string]gate.Peer{}
+		g.known = map[string]proxy.Peer{}
 	}
 	before, ok := g.known[node]
 	if before == p || !ok && len(g.known) >= datadir.MaxAddresses {
@@ -356,10 +358,10 @@ func (g *gates) forget(node string) {
 }
 
 // helloToMember is hello with what only members of the cluster may know.
-func (n *Node) helloToMember() *pb.HelloRequest {
+func (n *Node) helloToMember() *peerpb.HelloRequest {
 	hello := n.discovery.Introduce()
 	if n.gate != nil {
-		hello.Gate = &pb.Gate{
+		hello.Gate = &peerpb.Gate{
 			Address:           n.gateAdvertise(),
 			Pass:              n.gate.Pass(),
 			CertificateSha256: []byte(n.gate.Certificate()),
@@ -397,7 +399,7 @@ func (n *Node) hasGate(id string) bool {
 }
 
 // learnGate remembers the gate of a member of this cluster.
-func (n *Node) learnGate(hello *pb.HelloRequest) {
+func (n *Node) learnGate(hello *peerpb.HelloRequest) {
 	g := hello.GetGate()
 	mine := n.dir.Identity.ClusterID()
 	if g == nil || mine == "" || hello.GetClusterId() != mine {
@@ -407,7 +409,7 @@ func (n *Node) learnGate(hello *pb.HelloRequest) {
 		n.log.Warn("cannot use the gate of a peer", "peer", hello.GetNodeId(), "error", err)
 		return
 	}
-	if n.gates.learn(hello.GetNodeId(), gate.Peer{
+	if n.gates.learn(hello.GetNodeId(), proxy.Peer{
 		Address:     g.GetAddress(),
 		Pass:        g.GetPass(),
 		Certificate: string(g.GetCertificateSha256()),

@@ -11,17 +11,17 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/gate"
-	"github.com/hastate/hastate/instance/evidence"
-	"github.com/hastate/hastate/internal/health/usable"
+	"github.com/hastate/hastate/internal/engine/evidence"
+	"github.com/hastate/hastate/internal/engine/kinds"
+	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	"github.com/hastate/hastate/internal/primary/holder"
-	"github.com/hastate/hastate/internal/servers"
+	"github.com/hastate/hastate/internal/primary/rollout"
+	"github.com/hastate/hastate/internal/status/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/rollout"
 )
 
-// members implements gate.Config.Members. At equal priority the primary comes first.
+// members implements proxy.Config.Members. At equal priority the primary comes first.
 func (s groupsSeen) members(group string) []string {
 	g, _ := s.n.machine.Group(group)
 	r, _ := s.n.machine.Rollout(group)
@@ -68,12 +68,12 @@ func (s groupsSeen) poolModel(group string, nodes []string) string {
 	return s.model(group, nodes[1+max(0, same)])
 }
 
-// instanceStatus implements gate.Instance.Status.
-func (n *Node) instanceStatus(group string) gate.InstanceStatus {
+// instanceStatus implements proxy.Instance.Status.
+func (n *Node) instanceStatus(group string) proxy.InstanceStatus {
 	s := n.holders[group].Status().Status
 	r, _ := n.machine.Rollout(group)
 	incoming := rollout.Active(r) && s.Model.GetDigest() == rollout.Goal(r).GetDigest()
-	return gate.InstanceStatus{
+	return proxy.InstanceStatus{
 		Incoming: incoming, Reverting: !incoming && r.GetPhase() == pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK,
 		Model: modelID(s.Model), Running: int(s.InFlight), Queued: int(s.Queued), Isolated: n.drills.isolation.Active(),
 		Steps: s.Steps, Coarse: s.Coarse, Suspicion: s.Suspicion,
@@ -81,9 +81,9 @@ func (n *Node) instanceStatus(group string) gate.InstanceStatus {
 	}
 }
 
-// loadedModels returns gate.Instance.LoadedModels.
+// loadedModels returns proxy.Instance.LoadedModels.
 func (n *Node) loadedModels(in InstanceConfig) func() []string {
-	if !servers.Of(in.Attach.Kind).Swaps(in.Attach.Model) {
+	if !kinds.Of(in.Attach.Kind).Swaps(in.Attach.Model) {
 		return nil
 	}
 	return func() (names []string) {
@@ -94,13 +94,13 @@ func (n *Node) loadedModels(in InstanceConfig) func() []string {
 	}
 }
 
-// work implements instance.Config.Work.
+// work implements adapter.Config.Work.
 func (n *Node) work(group string) evidence.Work {
 	work := n.gate.Work(group)
 	n.addInherited(group, &work)
 	work.Replaceable = evidence.ConditionFunc(func() bool {
 		inContact := func(node string) bool { return n.members.Answers(raft.ServerID(node)) }
-		return usable.OtherServes(n.machine.Instances(group), n.cfg.NodeID, inContact)
+		return condition.OtherServes(n.machine.Instances(group), n.cfg.NodeID, inContact)
 	})
 	return work
 }

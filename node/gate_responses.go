@@ -4,12 +4,12 @@ package node
 
 import (
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/internal/gate/proxy"
 )
 
 // openGateClient connects a gate that stores responses to this node's API. An ordinary client gives
 // it exactly-once writes across leader changes, and passes the same checks as any other.
-func (n *Node) openGateClient(cfg *gate.Config) (err error) {
+func (n *Node) openGateClient(cfg *proxy.Config) (err error) {
 	if cfg.StoresResponses() {
 		n.gateClient, err = client.Dial(client.Options{
 			Endpoints:      []string{n.advertise},

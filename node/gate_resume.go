@@ -6,24 +6,24 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// inference implements gate.Config.Inference. A preset reports its name as the engine, so a node
+// inference implements proxy.Config.Inference. A preset reports its name as the engine, so a node
 // without an instance knows it too.
 func (s groupsSeen) inference(group string) bool {
 	for _, in := range s.n.cfg.Instances {
 		if in.Group == group {
-			return instance.IsInferencePreset(in.Attach.Kind)
+			return adapter.IsInferencePreset(in.Attach.Kind)
 		}
 	}
 	return slices.ContainsFunc(s.n.machine.Instances(group), func(in *pb.Instance) bool {
-		return instance.IsInferencePreset(in.GetEngine())
+		return adapter.IsInferencePreset(in.GetEngine())
 	})
 }
 
-// kind implements gate.Config.Kind.
+// kind implements proxy.Config.Kind.
 func (s groupsSeen) kind(group string) (kind string) {
 	for _, in := range s.n.machine.Instances(group) {
 		switch engine := in.GetEngine(); {
@@ -37,7 +37,7 @@ func (s groupsSeen) kind(group string) (kind string) {
 	return kind
 }
 
-// model implements gate.Config.Model. A server that is down or has failed reports no model, or one
+// model implements proxy.Config.Model. A server that is down or has failed reports no model, or one
 // without its digest.
 func (s groupsSeen) model(group, node string) string {
 	in, _ := s.n.machine.Instance(group, node)
@@ -54,7 +54,7 @@ func modelID(m *pb.ModelRef) string {
 	return cmp.Or(m.GetDigest(), m.GetName()+":"+m.GetVersion())
 }
 
-// modelVersion implements gate.Instance.Version. A server with several models in memory has none,
+// modelVersion implements proxy.Instance.Version. A server with several models in memory has none,
 // unless the configuration declares one, because a request may have used any of them.
 func (n *Node) modelVersion(in InstanceConfig) string {
 	status := n.holders[in.Group].Status().Status
@@ -62,7 +62,7 @@ func (n *Node) modelVersion(in InstanceConfig) string {
 	if status.Model.GetVersion() == "" || len(status.Models) > 1 && !declared {
 		return ""
 	}
-	if !declared && in.Attach.Kind != instance.KindGRPC {
+	if !declared && in.Attach.Kind != adapter.KindGRPC {
 		// Such a server may load models on demand, unless its group requires a version.
 		group, _ := n.machine.Group(in.Group)
 		if group.GetDesiredModel() == nil {

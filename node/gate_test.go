@@ -13,9 +13,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/gate"
-	"github.com/hastate/hastate/internal/health/problem"
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/base/proc"
+	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/status/problem"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -27,7 +28,7 @@ func TestGate_MissesGroups(t *testing.T) {
 	cfg := single(t.TempDir())
 	cfg.Gate, cfg.Logger = GateConfig{
 		Listen:   "127.0.0.1:0",
-		Settings: gate.Settings{Group: "chatt"},
+		Settings: proxy.Settings{Group: "chatt"},
 	}, slog.New(slog.NewTextHandler(&logged, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	n := opens(t, cfg)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -232,12 +233,12 @@ func TestHello_NewGateIsAnswered(t *testing.T) {
 		pass string
 		soon int
 	}{{"a", 1}, {"a", 0}, {"b", 1}} {
-		hello := &pb.HelloRequest{
+		hello := &peerpb.HelloRequest{
 			NodeId:    "n1",
 			Address:   "127.0.0.1:1",
 			ClusterId: "c1",
 			BootId:    "b",
-			Gate:      &pb.Gate{Address: "127.0.0.1:2", Pass: c.pass},
+			Gate:      &peerpb.Gate{Address: "127.0.0.1:2", Pass: c.pass},
 		}
 		if _, err := n.Hello(t.Context(), hello); err != nil {
 			t.Fatal(err)
@@ -264,7 +265,7 @@ func TestProblems_GateOfOneHost(t *testing.T) {
 		{"10.0.0.1:7001", "10.0.0.1:8080", true, false},
 		{"127.0.0.1:7001", "127.0.0.1:8080", true, false},
 	} {
-		n := &Node{advertise: c.node, gate: &gate.Gate{}}
+		n := &Node{advertise: c.node, gate: &proxy.Gate{}}
 		n.cfg.Gate.Advertise = c.gate
 		if c.instance {
 			n.cfg.Instances = []InstanceConfig{{Group: "g"}}

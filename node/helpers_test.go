@@ -15,9 +15,9 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/state/feature"
 	"github.com/hastate/hastate/internal/testutil/wait"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 func TestMain(m *testing.M) {
@@ -30,16 +30,16 @@ func TestMain(m *testing.M) {
 
 // peerThat answers Join as a test wants.
 type peerThat struct {
-	pb.UnimplementedPeerServiceServer
+	peerpb.UnimplementedPeerServiceServer
 	id   string
-	join func() (*pb.JoinResponse, error)
+	join func() (*peerpb.JoinResponse, error)
 }
 
-func (p peerThat) Hello(context.Context, *pb.HelloRequest) (*pb.HelloResponse, error) {
-	return &pb.HelloResponse{NodeId: p.id, BootId: "b", FeatureLevel: feature.Highest}, nil
+func (p peerThat) Hello(context.Context, *peerpb.HelloRequest) (*peerpb.HelloResponse, error) {
+	return &peerpb.HelloResponse{NodeId: p.id, BootId: "b", FeatureLevel: feature.Highest}, nil
 }
 
-func (p peerThat) Join(context.Context, *pb.JoinRequest) (*pb.JoinResponse, error) {
+func (p peerThat) Join(context.Context, *peerpb.JoinRequest) (*peerpb.JoinResponse, error) {
 	reply, err := p.join()
 	return reply, hastate.ToStatus(err)
 }
@@ -51,7 +51,7 @@ func servePeer(t *testing.T, p peerThat) string {
 		t.Fatal(err)
 	}
 	server, done := grpc.NewServer(), make(chan struct{})
-	pb.RegisterPeerServiceServer(server, p)
+	peerpb.RegisterPeerServiceServer(server, p)
 	go func() {
 		defer close(done)
 		_ = server.Serve(l) // it ends with Stop

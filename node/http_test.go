@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -140,7 +141,7 @@ func TestHTTP_NotReadyUntilShown(t *testing.T) {
 		held = append(held, c.Network.HoldResponses(
 			raft.ServerID(m.ID),
 			raft.ServerID(other.ID),
-			pb.PeerService_ReadIndex_FullMethodName,
+			peerpb.PeerService_ReadIndex_FullMethodName,
 		))
 	}
 	m.Start()

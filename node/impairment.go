@@ -8,6 +8,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate/internal/base/tasks"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/impairment"
 	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -34,8 +35,8 @@ func (n *Node) openImpairment() {
 		},
 		Replace: func(ctx context.Context, group string) {
 			if _, leader := n.Leader(); leader != "" {
-				n.sendHealth(ctx, leader, &pb.ReportHealthRequest{
-					Report: &pb.ReportHealthRequest_ImpairedGroup{ImpairedGroup: group},
+				n.sendHealth(ctx, leader, &peerpb.ReportHealthRequest{
+					Report: &peerpb.ReportHealthRequest_ImpairedGroup{ImpairedGroup: group},
 				})
 			}
 		},
@@ -47,11 +48,11 @@ func (n *Node) openImpairment() {
 			return err == nil
 		},
 	}
-	pb.RegisterGateHealthServiceServer(n.grpcServer, gateHealthServer{receive: n.receiveHealth})
+	peerpb.RegisterGateHealthServiceServer(n.grpcServer, gateHealthServer{receive: n.receiveHealth})
 	if n.routes != nil {
 		n.routes.Report = func(ctx context.Context, to string, reachable bool) {
-			n.sendHealth(ctx, to, &pb.ReportHealthRequest{
-				Report: &pb.ReportHealthRequest_GateReachable{GateReachable: reachable},
+			n.sendHealth(ctx, to, &peerpb.ReportHealthRequest{
+				Report: &peerpb.ReportHealthRequest_GateReachable{GateReachable: reachable},
 			})
 		}
 	}
@@ -61,7 +62,7 @@ func (n *Node) openImpairment() {
 }
 
 // sendHealth does not retry, because reports repeat.
-func (n *Node) sendHealth(ctx context.Context, to string, req *pb.ReportHealthRequest) {
+func (n *Node) sendHealth(ctx context.Context, to string, req *peerpb.ReportHealthRequest) {
 	req.NodeId = n.cfg.NodeID
 	if to == n.cfg.NodeID {
 		n.receiveHealth(req)
@@ -69,22 +70,22 @@ func (n *Node) sendHealth(ctx context.Context, to string, req *pb.ReportHealthRe
 	}
 	conn, err := n.transport.Conn(raft.ServerID(to))
 	if err == nil {
-		_, err = pb.NewGateHealthServiceClient(conn).ReportHealth(ctx, req)
+		_, err = peerpb.NewGateHealthServiceClient(conn).ReportHealth(ctx, req)
 	}
 	if err != nil {
 		n.log.Debug("cannot send a health report", "peer", to, "error", err)
 	}
 }
 
-func (n *Node) receiveHealth(req *pb.ReportHealthRequest) {
+func (n *Node) receiveHealth(req *peerpb.ReportHealthRequest) {
 	switch report := req.GetReport().(type) {
-	case *pb.ReportHealthRequest_GateReachable:
+	case *peerpb.ReportHealthRequest_GateReachable:
 		n.impairment.GateReachable(req.GetNodeId(), report.GateReachable)
-	case *pb.ReportHealthRequest_ImpairedGroup:
+	case *peerpb.ReportHealthRequest_ImpairedGroup:
 		if c := n.coordinator.Load(); c != nil {
 			c.ReplaceImpaired(report.ImpairedGroup)
 		}
-	case *pb.ReportHealthRequest_QueuedGroup:
+	case *peerpb.ReportHealthRequest_QueuedGroup:
 		if s := n.spares[report.QueuedGroup]; s != nil {
 			s.observer.NoteQueue()
 		}
@@ -92,14 +93,14 @@ func (n *Node) receiveHealth(req *pb.ReportHealthRequest) {
 }
 
 type gateHealthServer struct {
-	pb.UnimplementedGateHealthServiceServer
-	receive func(*pb.ReportHealthRequest)
+	peerpb.UnimplementedGateHealthServiceServer
+	receive func(*peerpb.ReportHealthRequest)
 }
 
 func (s gateHealthServer) ReportHealth(
 	_ context.Context,
-	req *pb.ReportHealthRequest,
-) (*pb.ReportHealthResponse, error) {
+	req *peerpb.ReportHealthRequest,
+) (*peerpb.ReportHealthResponse, error) {
 	s.receive(req)
-	return &pb.ReportHealthResponse{}, nil
+	return &peerpb.ReportHealthResponse{}, nil
 }

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/state/feature"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -35,7 +36,7 @@ func TestJoin_AfterAPrimary(t *testing.T) {
 	})
 	at := map[string]string{"n8": servePeer(t, peerThat{id: "n8"}), "n9": servePeer(t, peerThat{id: "n9"})}
 	join := func(id string) error {
-		_, err := n.members.Join(ctx, &pb.JoinRequest{
+		_, err := n.members.Join(ctx, &peerpb.JoinRequest{
 			NodeId:       id,
 			Address:      at[id],
 			Empty:        true,

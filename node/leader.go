@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/base/timeralign"
 	"github.com/hastate/hastate/internal/primary/coordinate"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -66,7 +66,7 @@ func (n *Node) ensureCluster(ctx context.Context) error {
 func (n *Node) expire(ctx context.Context) error {
 	n.expiry.Reset(ctx, n.cfg.Clock.Now())
 	defer n.expiry.Stop()
-	for retry.Sleep(ctx, timeralign.In(expireInterval)) == nil {
+	for retry.Sleep(ctx, clock.InAligned(expireInterval)) == nil {
 		for {
 			next := n.expiry.Next(n.cfg.Clock.Now(), maxExpire)
 			if next == nil || !n.proposeExpiry(ctx, next) {

@@ -11,8 +11,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/gate/proxy"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -102,7 +102,7 @@ func (n *Node) sightings() map[string]*pb.PrimarySighting {
 
 // sighted returns the primary that another node has reported for a group, if that is newer than p,
 // which is what the local state shows.
-func (n *Node) sighted(group string, p gate.Primary) gate.Primary {
+func (n *Node) sighted(group string, p proxy.Primary) proxy.Primary {
 	s, ok := n.locator.Primary(group)
 	if !ok || s.Epoch < p.Epoch || s.Epoch == p.Epoch && (p.Node != "" || p.Holder == "") {
 		return p
@@ -111,5 +111,11 @@ func (n *Node) sighted(group string, p gate.Primary) gate.Primary {
 	if s.Relayed {
 		patience += n.cfg.Profile.Renew
 	}
-	return gate.Primary{Node: s.Node, Holder: s.Node, Epoch: s.Epoch, Exists: true, Silent: time.Since(s.At) > patience}
+	return proxy.Primary{
+		Node:   s.Node,
+		Holder: s.Node,
+		Epoch:  s.Epoch,
+		Exists: true,
+		Silent: time.Since(s.At) > patience,
+	}
 }

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/cluster/revision"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/security/auth"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/status/revision"
 )
 
 // A host that was away during an apply returns with old files. Its servers go on serving what is still
@@ -55,7 +55,7 @@ func (n *Node) readMissedChanges() missedChanges {
 	return missed
 }
 
-// newOutdatedCheck returns gate.Config.Outdated.
+// newOutdatedCheck returns proxy.Config.Outdated.
 func (n *Node) newOutdatedCheck() func(context.Context) bool {
 	patience := time.Now().Add(catchUpTime)
 	return func(ctx context.Context) bool {
@@ -72,7 +72,7 @@ func (n *Node) newOutdatedCheck() func(context.Context) bool {
 }
 
 // describeMissedChanges keeps a server with old files from being chosen over a current one.
-func (n *Node) describeMissedChanges(r *pb.CanvassResponse) {
+func (n *Node) describeMissedChanges(r *peerpb.CanvassResponse) {
 	switch missed := n.missedChanges(); {
 	case missed.server:
 		r.Unwilling = true

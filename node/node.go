@@ -19,36 +19,36 @@ import (
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/fsm"
-	"github.com/hastate/hastate/gate"
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/api"
 	"github.com/hastate/hastate/internal/api/rpc"
 	"github.com/hastate/hastate/internal/backup/autobackup"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/base/fsutil"
 	"github.com/hastate/hastate/internal/base/tasks"
 	"github.com/hastate/hastate/internal/cluster/discovery"
 	"github.com/hastate/hastate/internal/cluster/member"
 	"github.com/hastate/hastate/internal/cluster/recovery"
-	"github.com/hastate/hastate/internal/cluster/vip"
 	"github.com/hastate/hastate/internal/consensus/propose"
 	"github.com/hastate/hastate/internal/consensus/raftnode"
 	"github.com/hastate/hastate/internal/consensus/readindex"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/engine/serverlog"
+	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/traffic"
+	"github.com/hastate/hastate/internal/gate/vip"
+	"github.com/hastate/hastate/internal/observe/audit"
 	"github.com/hastate/hastate/internal/observe/probe"
+	"github.com/hastate/hastate/internal/observe/routecheck"
 	"github.com/hastate/hastate/internal/observe/trend"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/coordinate"
 	"github.com/hastate/hastate/internal/primary/failsafe"
 	"github.com/hastate/hastate/internal/primary/holder"
 	"github.com/hastate/hastate/internal/primary/impairment"
-	"github.com/hastate/hastate/internal/primary/routecheck"
-	"github.com/hastate/hastate/internal/primary/traffic"
-	"github.com/hastate/hastate/internal/process/serverlog"
-	"github.com/hastate/hastate/internal/process/sharedcount"
-	"github.com/hastate/hastate/internal/process/sharedlease"
-	"github.com/hastate/hastate/internal/security/audit"
+	"github.com/hastate/hastate/internal/primary/rollout"
+	"github.com/hastate/hastate/internal/reload"
 	"github.com/hastate/hastate/internal/storage/datadir"
-	"github.com/hastate/hastate/internal/storage/diskerr"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/rollout"
 	"github.com/hastate/hastate/transport"
 )
 
@@ -85,7 +85,7 @@ type Node struct {
 	spares     map[string]*localSpare
 	restarters map[string]restarter
 	// instances are the model servers beside this node, closed with it.
-	instances []instance.Instance
+	instances []adapter.Instance
 	tasks     *tasks.List
 	services  *api.Services
 	audit     *audit.Recorder
@@ -95,7 +95,7 @@ type Node struct {
 	// gateClient is nil unless the gate stores responses.
 	gateClient *client.Client
 	// gate is nil if there is none; gates are those of the others.
-	gate   *gate.Gate
+	gate   *proxy.Gate
 	gates  gates
 	routes *routecheck.Checker
 
@@ -120,7 +120,7 @@ type Node struct {
 	// virtualAddress is nil without a gate.
 	virtualAddress *vip.Address
 
-	gateReloader *gate.Reloader
+	gateReloader *proxy.Reloader
 	stopGate     func() error
 	reloadWanted chan struct{}
 	kept         keptRoles
@@ -180,7 +180,7 @@ func Open(cfg Config) (*Node, error) {
 // withRemedy adds the fix to an error in the data directory that the host has caused.
 func (n *Node) withRemedy(err error) error {
 	// A port that cannot be bound, or an unreadable file of an instance, has the same error codes.
-	if remedy := diskerr.Remedy(err); remedy != "" && strings.Contains(err.Error(), filepath.Clean(n.cfg.DataDir)) {
+	if remedy := fsutil.Remedy(err); remedy != "" && strings.Contains(err.Error(), filepath.Clean(n.cfg.DataDir)) {
 		return fmt.Errorf("%w: this is not corruption, keep the data: %s", err, remedy)
 	}
 	return err
@@ -278,7 +278,7 @@ func (n *Node) Wanted(group string) *pb.ModelRef {
 func (n *Node) Leader() (address, id string) { return n.discovery.Leader() }
 
 // Hello answers another node that looks for its cluster.
-func (n *Node) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloResponse, error) {
+func (n *Node) Hello(ctx context.Context, req *peerpb.HelloRequest) (*peerpb.HelloResponse, error) {
 	return n.discovery.Hello(ctx, req)
 }
 
@@ -289,8 +289,8 @@ func (n *Node) Run(ctx context.Context) error {
 	work, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer cancel(nil)
 	n.dir.Retry.Enable(work)
-	n.kept.leases.Store(sharedlease.FromContext(ctx))
-	n.kept.counts.Store(sharedcount.FromContext(ctx))
+	n.kept.leases.Store(reload.LeasesFromContext(ctx))
+	n.kept.counts.Store(reload.CountsFromContext(ctx))
 	n.connectRank(ctx)
 	n.running.Store(true)
 	fatal := make(chan error, 1)

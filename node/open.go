@@ -13,27 +13,26 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate/fsm"
-	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/instance/evidence"
 	"github.com/hastate/hastate/internal/api"
 	"github.com/hastate/hastate/internal/api/rpc"
 	"github.com/hastate/hastate/internal/backup"
 	"github.com/hastate/hastate/internal/base/tasks"
 	"github.com/hastate/hastate/internal/cluster/discovery"
 	"github.com/hastate/hastate/internal/cluster/member"
-	"github.com/hastate/hastate/internal/cluster/replicalag"
 	"github.com/hastate/hastate/internal/consensus/propose"
 	"github.com/hastate/hastate/internal/consensus/raftnode"
 	"github.com/hastate/hastate/internal/consensus/readindex"
-	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/engine/evidence"
+	"github.com/hastate/hastate/internal/engine/kinds"
+	"github.com/hastate/hastate/internal/engine/serverlog"
+	"github.com/hastate/hastate/internal/observe/audit"
 	"github.com/hastate/hastate/internal/observe/probe"
+	"github.com/hastate/hastate/internal/observe/routecheck"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/holder"
-	"github.com/hastate/hastate/internal/primary/modeldigest"
-	"github.com/hastate/hastate/internal/primary/routecheck"
-	"github.com/hastate/hastate/internal/process/serverlog"
-	"github.com/hastate/hastate/internal/security/audit"
 	"github.com/hastate/hastate/internal/security/auth"
-	"github.com/hastate/hastate/internal/servers"
+	"github.com/hastate/hastate/internal/status/problem"
 	"github.com/hastate/hastate/internal/storage/datadir"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/transport"
@@ -224,12 +223,12 @@ func (n *Node) openServices() error {
 		return err
 	}
 	pb.RegisterLeaseServiceServer(n.grpcServer, leaseServer{n: n})
-	pb.RegisterAppGateServiceServer(n.grpcServer, appGates)
+	peerpb.RegisterAppGateServiceServer(n.grpcServer, appGates)
 	n.openRecovery()
 	n.openDrills()
 	n.openAvailability()
 	n.openImpairment()
-	pb.RegisterRankServiceServer(n.grpcServer, &n.ranks)
+	peerpb.RegisterRankServiceServer(n.grpcServer, &n.ranks)
 	pb.RegisterAuditServiceServer(n.grpcServer, audit.Server{State: n.machine, Read: n.reads.Read})
 	return nil
 }
@@ -238,7 +237,7 @@ func (n *Node) openProbes() error {
 	cfg := probe.Config{
 		NodeID: n.cfg.NodeID, Dir: n.dir, Raft: n.consensus, Holders: n.holders, PProf: n.cfg.PProf,
 		Ready: n.Ready, Leader: n.Leader, Ineligible: n.ineligible, Certificates: n.cfg.certificates(),
-		HealthyPeer: n.healthyPeer, Servers: map[string]instance.Config{},
+		HealthyPeer: n.healthyPeer, Servers: map[string]adapter.Config{},
 	}
 	if n.gate != nil {
 		cfg.Collectors = n.gate.Collectors()
@@ -255,7 +254,7 @@ func (n *Node) openProbes() error {
 		cfg.Collectors = append(cfg.Collectors, s)
 	}
 	cfg.Collectors = append(cfg.Collectors, n.backups)
-	cfg.Collectors = append(cfg.Collectors, replicalag.Collector(n.members.ReplicaLag))
+	cfg.Collectors = append(cfg.Collectors, member.LagCollector(n.members.ReplicaLag))
 	n.httpServer = probe.New(cfg)
 	n.openMetrics()
 	n.openDiagnostics()
@@ -326,7 +325,7 @@ func (n *Node) openProposals() error {
 		// They are made after this.
 		LeaseLeft:        func(g *pb.Group) time.Duration { return n.services.LeaseLeft(g) },
 		DeadVoterTimeout: n.cfg.DeadVoterTimeout,
-		Lag: replicalag.Meter{
+		Lag: member.LagMeter{
 			FreshAsOf: n.reads.FreshAsOf,
 			StoredAt:  n.dir.Log.StoredAt,
 			LoggedBy:  n.dir.Found.LoggedBy,
@@ -368,10 +367,10 @@ func (n *Node) openHolders() (err error) {
 		n.keepBaseline(in, attached)
 		n.drills.addInstance(in.Group, attached)
 		n.openServerLog(in.Group, attached)
-		suspender, _ := attached.(instance.Suspender)
+		suspender, _ := attached.(adapter.Suspender)
 		bare := attached
-		if in.Attach.Kind != instance.KindGRPC {
-			attached = modeldigest.Wrap(attached, n.machine.Model, in.Version)
+		if in.Attach.Kind != adapter.KindGRPC {
+			attached = adapter.WithDigests(attached, n.machine.Model, in.Version)
 		}
 		attached = n.openSpare(in.Group, attached, bare)
 		n.instances = append(n.instances, attached)
@@ -401,9 +400,9 @@ func (n *Node) openHolders() (err error) {
 			Spare:        n.spares[in.Group] != nil,
 			Failsafe:     n.promises.Collect,
 			MaxPause:     n.maxPause(in),
-			DemoteAborts: in.Attach.Kind == instance.KindGRPC || len(in.Attach.Hooks.Demote) > 0,
+			DemoteAborts: in.Attach.Kind == adapter.KindGRPC || len(in.Attach.Hooks.Demote) > 0,
 			DiskTrouble:  n.diskTrouble,
-			Preload:      in.Attach.Model != "" && servers.Of(in.Attach.Kind).Init.NeedsModel,
+			Preload:      in.Attach.Model != "" && kinds.Of(in.Attach.Kind).Init.NeedsModel,
 		})
 		if err != nil {
 			return err

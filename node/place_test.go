@@ -6,8 +6,8 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/storage/datadir"
 	"github.com/hastate/hastate/internal/storage/logstore"
 )
@@ -21,7 +21,7 @@ func TestPlace(t *testing.T) {
 	starts := func(host, target string, moved bool) *Node {
 		t.Helper()
 		c.Faults.HostBoot = host
-		c.Instances = []InstanceConfig{{Attach: instance.Config{Kind: "vllm", Target: target, Killable: true}}}
+		c.Instances = []InstanceConfig{{Attach: adapter.Config{Kind: "vllm", Target: target, Killable: true}}}
 		n := opens(t, c)
 		if n.moved != moved {
 			t.Errorf("on %s beside %s: moved is %v", host, target, n.moved)

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/hastate/hastate/internal/base/input"
-	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/status/problem"
 )
 
 // Problems is what is wrong with this node, one line each: what keeps it from its work, and what

@@ -11,19 +11,19 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/internal/process/ranklink"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/transport"
 )
 
 // rankServer passes orders to this node's rank of a server across hosts.
 type rankServer struct {
-	pb.UnimplementedRankServiceServer
+	peerpb.UnimplementedRankServiceServer
 	// rank is nil in most nodes. It is set before the node serves.
-	rank ranklink.Rank
+	rank adapter.Rank
 }
 
-func (s *rankServer) OrderRank(ctx context.Context, order *pb.OrderRankRequest) (*pb.OrderRankResponse, error) {
+func (s *rankServer) OrderRank(ctx context.Context, order *peerpb.OrderRankRequest) (*peerpb.OrderRankResponse, error) {
 	if s.rank == nil {
 		return nil, fmt.Errorf("%w: this node is not configured as a worker", hastate.ErrPrecondition)
 	}
@@ -32,13 +32,13 @@ func (s *rankServer) OrderRank(ctx context.Context, order *pb.OrderRankRequest) 
 
 // connectRank links the node with the rank in ctx, if there is one.
 func (n *Node) connectRank(ctx context.Context) {
-	n.ranks.rank = ranklink.FromContext(ctx)
+	n.ranks.rank = adapter.RankFromContext(ctx)
 	if n.ranks.rank != nil {
-		n.ranks.rank.Connect(ranklink.Node{Order: n.orderRank, Drain: n.Drain, HandOver: n.handOverServer})
+		n.ranks.rank.Connect(adapter.RankNode{Order: n.orderRank, Drain: n.Drain, HandOver: n.handOverServer})
 	}
 }
 
-// handOverServer implements ranklink.Node.HandOver. The node of a head has one instance.
+// handOverServer implements adapter.RankNode.HandOver. The node of a head has one instance.
 func (n *Node) handOverServer() (resume func()) {
 	ctx, cancel := context.WithTimeout(context.Background(), n.leaveTimeout())
 	defer cancel()
@@ -54,11 +54,15 @@ func (n *Node) handOverServer() (resume func()) {
 	}
 }
 
-func (n *Node) orderRank(ctx context.Context, id string, order *pb.OrderRankRequest) (*pb.OrderRankResponse, error) {
+func (n *Node) orderRank(
+	ctx context.Context,
+	id string,
+	order *peerpb.OrderRankRequest,
+) (*peerpb.OrderRankResponse, error) {
 	conn, err := n.transport.Conn(raft.ServerID(id))
 	if err != nil {
 		return nil, err
 	}
-	state, err := pb.NewRankServiceClient(conn).OrderRank(ctx, order)
+	state, err := peerpb.NewRankServiceClient(conn).OrderRank(ctx, order)
 	return state, hastate.FromStatus(err)
 }

@@ -12,8 +12,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/hastate/hastate/internal/engine/child"
 	"github.com/hastate/hastate/internal/primary/spare"
-	"github.com/hastate/hastate/internal/process/child"
 	"github.com/hastate/hastate/internal/testutil/refdoc"
 )
 

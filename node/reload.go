@@ -10,9 +10,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/hastate/hastate/gate"
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/gate/proxy"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -48,7 +48,7 @@ func (n *Node) PrepareReload(ctx context.Context, force bool) error {
 // reloadDrain is stopDrain after PrepareReload, which has waited for the gate's requests.
 func (n *Node) reloadDrain(group string) time.Duration {
 	if slices.ContainsFunc(n.cfg.Instances, func(in InstanceConfig) bool {
-		return in.Group == group && in.Attach.Fence == instance.FenceGate
+		return in.Group == group && in.Attach.Fence == adapter.FenceGate
 	}) {
 		return min(time.Second, n.stopDrain(group))
 	}
@@ -96,19 +96,19 @@ func (n *Node) detachGate(ctx context.Context) {
 
 // RoutingTable returns the routes for the gate of a previous process of this node, or nil if none
 // are known. They include the secrets with which gates authenticate each other.
-func (n *Node) RoutingTable() *gate.RoutingTable {
+func (n *Node) RoutingTable() *proxy.RoutingTable {
 	if _, caughtUp := n.reads.FreshAsOf(); !caughtUp || n.gate == nil || n.gateReloader.Retiring() {
 		return nil
 	}
 	own := n.helloToMember().GetGate()
-	peers := map[string]gate.Peer{
+	peers := map[string]proxy.Peer{
 		n.cfg.NodeID: {Address: n.GateAddress(), Pass: own.GetPass(), Certificate: string(own.GetCertificateSha256())},
 	}
 	maps.Copy(peers, n.gates.all())
 	return n.routingTable(peers)
 }
 
-func (n *Node) routingTable(peers map[string]gate.Peer) *gate.RoutingTable {
+func (n *Node) routingTable(peers map[string]proxy.Peer) *proxy.RoutingTable {
 	return n.gateReloader.Table(n.routedGroups(), peers)
 }
 
@@ -144,14 +144,14 @@ func (n *Node) Pending() string {
 
 // CloseForReload is Close, except for the gate, which keeps accepting connections. retire makes it
 // stop that, and waits for its requests, which follow the next process's routes.
-func (n *Node) CloseForReload() (retire func(ctx context.Context, routes func() *gate.RoutingTable) error, err error) {
+func (n *Node) CloseForReload() (retire func(ctx context.Context, routes func() *proxy.RoutingTable) error, err error) {
 	n.services.Wait()
 	responses := n.gateClient
 	n.gateClient = nil
 	n.gateListener = nil
-	return func(ctx context.Context, routes func() *gate.RoutingTable) (err error) {
+	return func(ctx context.Context, routes func() *proxy.RoutingTable) (err error) {
 		if n.gate != nil {
-			poll := func() *gate.RoutingTable {
+			poll := func() *proxy.RoutingTable {
 				n.shareRunning()
 				return routes()
 			}

@@ -9,12 +9,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/instance/evidence"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/process/serverkept"
-	"github.com/hastate/hastate/internal/process/sharedcount"
-	"github.com/hastate/hastate/internal/process/sharedlease"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/engine/evidence"
+	"github.com/hastate/hastate/internal/reload"
 	"github.com/hastate/hastate/internal/state/cause"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -27,8 +25,8 @@ import (
 // keptRoles is a node's part in that.
 type keptRoles struct {
 	// leases and counts are shared with the node's other processes. Run sets them, and they may be nil.
-	leases atomic.Pointer[sharedlease.Table]
-	counts atomic.Pointer[sharedcount.Counts]
+	leases atomic.Pointer[reload.LeaseTable]
+	counts atomic.Pointer[reload.SharedCounts]
 	// planned is set by PrepareReload, and active once that reload can no longer be refused.
 	planned atomic.Bool
 	active  atomic.Bool
@@ -40,7 +38,7 @@ const leasePoll = 10 * time.Millisecond
 // movesRoleInReload matches the versions whose leader does not wait for a node that reloads.
 var movesRoleInReload = regexp.MustCompile(`^v?0\.[0-6]\.`)
 
-// planKeptRoles returns the context of a reload with serverkept.KeepsRoles only if that holds.
+// planKeptRoles returns the context of a reload with reload.KeepsRoles only if that holds.
 func (n *Node) planKeptRoles(ctx context.Context) context.Context {
 	anyOldVoter := slices.ContainsFunc(n.machine.Members(), func(member *pb.Member) bool {
 		return member.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER && movesRoleInReload.MatchString(member.GetVersion())
@@ -50,9 +48,9 @@ func (n *Node) planKeptRoles(ctx context.Context) context.Context {
 	})
 	// A spare gives up its role as soon as it can.
 	if anyOldVoter || anyUnshared || len(n.spares) > 0 {
-		ctx = serverkept.WithoutRoles(ctx)
+		ctx = reload.WithoutRoles(ctx)
 	}
-	n.kept.planned.Store(serverkept.KeepsRoles(ctx))
+	n.kept.planned.Store(reload.KeepsRoles(ctx))
 	return ctx
 }
 
@@ -73,11 +71,11 @@ func (n *Node) releaseReason(group, usual string) string {
 
 // survivesDemotion reports whether a demotion leaves an instance's work alone.
 func survivesDemotion(in InstanceConfig) bool {
-	return in.Attach.Fence == instance.FenceGate && in.Attach.Kind != instance.KindGRPC &&
+	return in.Attach.Fence == adapter.FenceGate && in.Attach.Kind != adapter.KindGRPC &&
 		len(in.Attach.Hooks.Demote) == 0
 }
 
-// holds implements gate.Instance.Holds.
+// holds implements proxy.Instance.Holds.
 func (n *Node) holds(group string, epoch uint64) bool {
 	if n.keepsRole(group) {
 		return n.kept.leases.Load().Of(group).Holds(epoch, n.cfg.Clock.Now)
@@ -85,7 +83,7 @@ func (n *Node) holds(group string, epoch uint64) bool {
 	return n.holders[group].Holds(epoch)
 }
 
-// awaitLease implements gate.Instance.AwaitLease.
+// awaitLease implements proxy.Instance.AwaitLease.
 func (n *Node) awaitLease(ctx context.Context, in InstanceConfig, epoch uint64) bool {
 	if !n.keepsRole(in.Group) {
 		return n.holders[in.Group].AwaitLease(ctx, epoch)

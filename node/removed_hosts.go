@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/security/auth"
+	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/gate/apikeys"
 	"github.com/hastate/hastate/internal/security/auth"
-	"github.com/hastate/hastate/internal/security/clientkeys"
 )
 
 // catchUpTime is for how long after its start a node makes clients wait for its state to be
@@ -17,7 +17,7 @@ import (
 // also without a quorum.
 const catchUpTime = 5 * time.Second
 
-// newKeyCheck returns gate.Config.KeyRemoved.
+// newKeyCheck returns proxy.Config.KeyRemoved.
 func (n *Node) newKeyCheck() func(ctx context.Context, key string) bool {
 	patience := time.Now().Add(catchUpTime)
 	var refused sync.Map // outlives a storage failure; the gate asks only about the keys in its file
@@ -28,7 +28,7 @@ func (n *Node) newKeyCheck() func(ctx context.Context, key string) bool {
 				return caughtUp
 			})
 		}
-		id := clientkeys.RemovedID(key)
+		id := apikeys.RemovedID(key)
 		_, removed, err := n.machine.Session(auth.FleetGroup, id)
 		switch _, before := refused.Load(id); {
 		case err != nil:

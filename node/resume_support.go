@@ -12,11 +12,11 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/resume"
-	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/servers/prefill"
+	"github.com/hastate/hastate/internal/engine/prefill"
+	"github.com/hastate/hastate/internal/engine/preset"
+	"github.com/hastate/hastate/internal/gate/proxy"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -26,7 +26,7 @@ const resumeCheckTimeout = 30 * time.Second
 // watchResumeSupport checks what a server can continue whenever it becomes ready or changes its
 // model, until ctx ends. The result is for status: gates check again with each client's fields.
 func (n *Node) watchResumeSupport(ctx context.Context, in InstanceConfig) error {
-	resumes := func(r gate.Route) bool { return r.Resume != resume.Off && r.Resume != resume.Never }
+	resumes := func(r proxy.Route) bool { return r.Resume != resume.Off && r.Resume != resume.Never }
 	if n.cfg.Gate.Resume == resume.Never && !slices.ContainsFunc(n.cfg.Gate.Routes, resumes) {
 		return nil
 	}
@@ -67,7 +67,10 @@ func (n *Node) watchResumeSupport(ctx context.Context, in InstanceConfig) error 
 
 // explainResumeSupport adds what it means for clients if a server cannot continue text although its
 // group has resume.Always.
-func explainResumeSupport(support *pb.ResumeSupport, settings *gate.Settings) (_ *pb.ResumeSupport, warnings []string) {
+func explainResumeSupport(
+	support *pb.ResumeSupport,
+	settings *proxy.Settings,
+) (_ *pb.ResumeSupport, warnings []string) {
 	mode := settings.Resume
 	for _, route := range settings.Routes {
 		if route.Group == support.GetGroup() {

@@ -6,9 +6,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/resume"
-	"github.com/hastate/hastate/internal/servers/prefill"
+	"github.com/hastate/hastate/internal/engine/prefill"
+	"github.com/hastate/hastate/internal/gate/proxy"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -25,7 +25,7 @@ func TestResumeSupport_SaysWhatWouldNotSurvive(t *testing.T) {
 		"continues": {prefill.Support{Server: prefill.Ollama, Text: true}, true, "with reasoning", 0},
 	} {
 		support := &pb.ResumeSupport{Verified: c.support.Text, Detail: c.support.String()}
-		got, warnings := explainResumeSupport(support, &gate.Settings{Resume: resume.Always, StreamText: c.streamText})
+		got, warnings := explainResumeSupport(support, &proxy.Settings{Resume: resume.Always, StreamText: c.streamText})
 		if !strings.HasSuffix(got.GetDetail(), c.ending) || len(warnings) != c.warnings {
 			t.Errorf("%s: %q with the warnings %q", name, got.GetDetail(), warnings)
 		}

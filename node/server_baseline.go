@@ -6,13 +6,12 @@ import (
 	"fmt"
 	"net/url"
 
-	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/internal/servers/baseline"
+	"github.com/hastate/hastate/internal/engine/adapter"
 )
 
 // keepBaseline has a local server's speed remembered in the data directory.
-func (n *Node) keepBaseline(in InstanceConfig, attached instance.Instance) {
-	keeper, ok := attached.(baseline.Keeper)
+func (n *Node) keepBaseline(in InstanceConfig, attached adapter.Instance) {
+	keeper, ok := attached.(adapter.BaselineKeeper)
 	if !ok {
 		return
 	}

@@ -7,23 +7,23 @@ import (
 	"context"
 	"time"
 
-	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/tasks"
-	"github.com/hastate/hastate/internal/base/timeralign"
-	"github.com/hastate/hastate/internal/health/problem"
-	"github.com/hastate/hastate/internal/health/usable"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/engine/serverlog"
 	"github.com/hastate/hastate/internal/observe/describe"
-	"github.com/hastate/hastate/internal/process/serverlog"
+	"github.com/hastate/hastate/internal/primary/rollout"
+	"github.com/hastate/hastate/internal/status/condition"
+	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/rollout"
 )
 
 // serviceInterval is how often a node notes whether its servers are in service.
 const serviceInterval = time.Second
 
 // openServerLog begins the history of a group's local server.
-func (n *Node) openServerLog(group string, in instance.Instance) {
+func (n *Node) openServerLog(group string, in adapter.Instance) {
 	history := &serverlog.Log{}
 	if parent, ok := in.(interface{ ServerLog() *serverlog.Log }); ok {
 		history = parent.ServerLog()
@@ -39,12 +39,12 @@ func (n *Node) openServerLog(group string, in instance.Instance) {
 func (n *Node) watchService(ctx context.Context, group string, history *serverlog.Log) {
 	// A server of an unbalanced group is never in a pool, and is in service if it is ready.
 	wasInPool := false
-	for retry.Sleep(ctx, timeralign.In(serviceInterval)) == nil {
+	for retry.Sleep(ctx, clock.InAligned(serviceInterval)) == nil {
 		inPool := n.serverLoad(group).GetInPool()
 		wasInPool = wasInPool || inPool
 		status := n.holders[group].Status().Status
 		switch {
-		case !usable.Serves(status.State, status.Code):
+		case !condition.Serves(status.State, status.Code):
 			history.OutOfService(cmp.Or(status.Reason, describe.Enum("INSTANCE_STATE_", status.State)))
 		case wasInPool && !inPool:
 			history.OutOfService(n.whyNotInPool(group))

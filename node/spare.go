@@ -10,16 +10,17 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/hastate/hastate/gate"
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/tasks"
-	"github.com/hastate/hastate/internal/health/usable"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/primary/rollout"
 	"github.com/hastate/hastate/internal/primary/spare"
 	"github.com/hastate/hastate/internal/state/cause"
+	"github.com/hastate/hastate/internal/status/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/rollout"
 )
 
 // leasedPoll is how often a spare that is leaving looks at the requests under its lease.
@@ -48,7 +49,7 @@ type localSpare struct {
 }
 
 // openSpare returns the instance that a holder gets for in, which wraps attached.
-func (n *Node) openSpare(group string, in, attached instance.Instance) instance.Instance {
+func (n *Node) openSpare(group string, in, attached adapter.Instance) adapter.Instance {
 	parent, _ := attached.(restarter)
 	if parent == nil {
 		return in
@@ -120,7 +121,11 @@ func (s *localSpare) cluster() spare.Cluster {
 	return c
 }
 
-func (s *localSpare) canvass(ctx context.Context, node string, req *pb.CanvassRequest) (*pb.CanvassResponse, error) {
+func (s *localSpare) canvass(
+	ctx context.Context,
+	node string,
+	req *peerpb.CanvassRequest,
+) (*peerpb.CanvassResponse, error) {
 	return peers{s.n}.Canvass(ctx, node, req)
 }
 
@@ -193,12 +198,12 @@ func (s *localSpare) cancelStepBack(ctx context.Context, epoch uint64) bool {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), handoffTime)
 	defer cancel()
 	return cause.StepsBack(h.Draining().GetReason()) &&
-		h.CancelDrain(ctx, &pb.CancelDrainRequest{Group: s.observer.Group, Epoch: epoch}).GetServes()
+		h.CancelDrain(ctx, &peerpb.CancelDrainRequest{Group: s.observer.Group, Epoch: epoch}).GetServes()
 }
 
 // describeForSpares adds what spares need to know to a canvass response. It first makes the
 // reservation that the request may ask for.
-func (n *Node) describeForSpares(group string, req *pb.CanvassRequest, r *pb.CanvassResponse) {
+func (n *Node) describeForSpares(group string, req *peerpb.CanvassRequest, r *peerpb.CanvassResponse) {
 	if req.ReserveSpareMs != nil {
 		n.reserveSpare(group, time.Duration(req.GetReserveSpareMs())*time.Millisecond)
 	}
@@ -221,14 +226,14 @@ func (n *Node) serverLoad(group string) *pb.ServerLoad {
 
 // addOutlook adds to p whether a group has a spare, whether one has failed, and whether the group is
 // about to get a server, or another primary than a spare.
-func (n *Node) addOutlook(group string, p *gate.Primary) {
+func (n *Node) addOutlook(group string, p *proxy.Primary) {
 	expectsServer := false
 	expectsRestart := false
 	for _, in := range n.machine.Instances(group) {
-		if p.Node == "" && usable.WarmsUp(in) && n.answers(in.GetNodeId()) {
+		if p.Node == "" && condition.WarmsUp(in) && n.answers(in.GetNodeId()) {
 			expectsServer = true
 		}
-		if p.Node == "" && usable.Restarts(in) && n.answers(in.GetNodeId()) {
+		if p.Node == "" && condition.Restarts(in) && n.answers(in.GetNodeId()) {
 			expectsRestart = true
 		}
 		state := spare.StateOf(in)
@@ -268,8 +273,8 @@ func (n *Node) reportQueues(ctx context.Context, appGates func() []*pb.AppGateSt
 			for _, in := range n.machine.Instances(group) {
 				if spare.Is(in) && n.answers(in.GetNodeId()) {
 					sending.Go(func() {
-						n.sendHealth(limited, in.GetNodeId(), &pb.ReportHealthRequest{
-							Report: &pb.ReportHealthRequest_QueuedGroup{QueuedGroup: group},
+						n.sendHealth(limited, in.GetNodeId(), &peerpb.ReportHealthRequest{
+							Report: &peerpb.ReportHealthRequest_QueuedGroup{QueuedGroup: group},
 						})
 					})
 				}

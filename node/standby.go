@@ -9,10 +9,10 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/api"
-	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	"github.com/hastate/hastate/internal/primary/holder"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/status/problem"
 )
 
 // ineligible is why the local instance of a group could not take over now, or empty if it could.
@@ -21,7 +21,7 @@ func (n *Node) ineligible(ctx context.Context, group string, h *holder.Holder) s
 	defer cancel()
 	n.routes.CheckInstance(ctx, group)
 	newest := eligibility.NewestIndex(n.members.Members(), 0)
-	local, err := peerHolder{n: n, h: h}.Canvass(ctx, &pb.CanvassRequest{Group: group})
+	local, err := peerHolder{n: n, h: h}.Canvass(ctx, &peerpb.CanvassRequest{Group: group})
 	if err != nil {
 		return err.Error()
 	}

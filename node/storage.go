@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/base/fsutil"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/health/problem"
-	"github.com/hastate/hastate/internal/storage/diskerr"
+	"github.com/hastate/hastate/internal/status/problem"
 )
 
 // slowDisk is the latency of log writes from which a disk counts as slow.
@@ -32,7 +32,7 @@ func (n *Node) storageProblems() (problems []problem.Problem) {
 	} else if err := n.dir.Retry.Failure(); err != nil {
 		problems = append(problems, problem.New(diskFailure(err), self,
 			"writes to its data directory fail and are being retried (%v)", err).
-			Fix("%s", cmp.Or(diskerr.Remedy(err), "check the disk")))
+			Fix("%s", cmp.Or(fsutil.Remedy(err), "check the disk")))
 	} else if d := n.dir.Log.Latency(); d >= n.slowDisk() && !n.consensus.StorageDown() {
 		problems = append(problems, problem.New(problem.DiskSlow, self,
 			"its disk is slow: Raft log writes take %v", d.Round(10*time.Millisecond)).
@@ -57,7 +57,7 @@ func (n *Node) storageProblems() (problems []problem.Problem) {
 
 // diskFailure returns the code for a failed write.
 func diskFailure(err error) problem.Code {
-	if diskerr.IsFull(err) {
+	if fsutil.IsFull(err) {
 		return problem.DiskFull
 	}
 	return problem.DiskFailed

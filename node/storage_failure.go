@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/base/timeralign"
 	"github.com/hastate/hastate/internal/storage/datadir"
 )
 
@@ -34,7 +34,7 @@ func (n *Node) storageFailure() error {
 // the cluster may need its vote, which a restart brings back.
 func (n *Node) outliveStorage(ctx context.Context) error {
 	for n.storageFailure() == nil {
-		if err := retry.Sleep(ctx, timeralign.In(time.Second)); err != nil {
+		if err := retry.Sleep(ctx, clock.InAligned(time.Second)); err != nil {
 			return err
 		}
 	}

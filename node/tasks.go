@@ -5,10 +5,10 @@ package node
 import (
 	"context"
 
-	"github.com/hastate/hastate/gate"
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/tasks"
 	"github.com/hastate/hastate/internal/cluster/reach"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/gate/proxy"
 )
 
 // addTasks adds the main long-lived goroutines. A task is critical if the node cannot serve, stay
@@ -23,7 +23,7 @@ func (n *Node) addTasks() error {
 		add(tasks.NodeOptional, "serve the HTTP API", n.serveAPI)
 	}
 	if n.gate != nil {
-		n.gateReloader = gate.NewReloader(n.gate)
+		n.gateReloader = proxy.NewReloader(n.gate)
 		add(tasks.NodeCritical, "serve the gate", n.serveGate)
 		add(tasks.NodeOptional, "check the gate's groups", func(ctx context.Context) error {
 			return n.missGroups(ctx, missEvery)
@@ -34,7 +34,7 @@ func (n *Node) addTasks() error {
 			return n.exposure.run(ctx, n.cfg.findExposed)
 		})
 		for _, in := range n.cfg.Instances {
-			if in.Attach.Server == nil && instance.IsInferencePreset(in.Attach.Kind) {
+			if in.Attach.Server == nil && adapter.IsInferencePreset(in.Attach.Kind) {
 				add(tasks.NodeOptional, "check resume support of group "+in.Group, func(ctx context.Context) error {
 					return n.watchResumeSupport(ctx, in)
 				})

@@ -6,7 +6,7 @@ import (
 	"net"
 	"strings"
 
-	"github.com/hastate/hastate/internal/cluster/vip"
+	"github.com/hastate/hastate/internal/gate/vip"
 )
 
 // newVirtualAddress shares connections with the gates that have this gate's port: only they can

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/security/expiry"
+	"github.com/hastate/hastate/internal/security/auth"
 )
 
 // abortDelay is how long a response may still block on its client after the lease has ended.
@@ -104,7 +104,7 @@ func writeError(w http.ResponseWriter, err error) {
 	case http.StatusInternalServerError:
 		text = http.StatusText(status) // the program's own errors are not for its clients
 	}
-	if expired, ok := errors.AsType[*expiry.Error](err); ok {
+	if expired, ok := errors.AsType[*auth.ExpiredError](err); ok {
 		text = "this server cannot reach its cluster: " + expired.Error()
 	}
 	http.Error(w, text, status)

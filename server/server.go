@@ -156,7 +156,7 @@ func (s *Server) Listen(address string) error {
 	return nil
 }
 
-// Service returns the InstanceService. For an embedded node, put it in instance.Config.Service.
+// Service returns the InstanceService. For an embedded node, put it in adapter.Config.Service.
 func (s *Server) Service() pb.InstanceServiceServer { return service{server: s} }
 
 // Drain gives up the role for good, as before an exit. It refuses new requests, lets the running

@@ -102,7 +102,7 @@ func (s *Server) grantOf(req *pb.PromoteRequest) (grant, error) {
 		return grant{}, refusal("clock_us is ahead of this server's clock")
 	}
 	g := grant{epoch: req.GetEpoch(), length: millis(req.GetLeaseMs()), validUntil: never}
-	if g.length > 0 { // a node always sets it; see instance.Promotion.Lease
+	if g.length > 0 { // a node always sets it; see adapter.Promotion.Lease
 		g.validUntil = start.Add(g.length - g.length/clockRateDivisor)
 	}
 	return g, nil

@@ -18,7 +18,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/storage/diskerr"
+	"github.com/hastate/hastate/internal/base/fsutil"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -134,7 +134,7 @@ func (s *Store) load() error {
 			}
 		case strings.HasSuffix(name, metaSuffix):
 			r, err := s.loadRecord(name)
-			if diskerr.FromHost(err) {
+			if fsutil.FromHost(err) {
 				return err
 			}
 			if err != nil {

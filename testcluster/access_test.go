@@ -20,6 +20,7 @@ import (
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/fsm"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -205,7 +206,7 @@ func TestAccess_Revoke(t *testing.T) {
 func (c *secureCluster) dialAsNode(at *Member, id string) {
 	c.t.Helper()
 	ctx := transport.Outgoing(within(c.t), "", raft.ServerID(id), "")
-	if _, err := pb.NewPeerServiceClient(c.dial(at, c.load(id))).Drains(ctx, &pb.DrainsRequest{}); err != nil {
+	if _, err := peerpb.NewPeerServiceClient(c.dial(at, c.load(id))).Drains(ctx, &peerpb.DrainsRequest{}); err != nil {
 		c.t.Fatal(err)
 	}
 }
@@ -254,19 +255,26 @@ func TestAccess_PeerIdentity(t *testing.T) {
 			{"a new node as localhost", "localhost", c.load("n9"), false, false},
 		} {
 			conn := c.dial(leader, k.cert)
-			peer, ctx := pb.NewPeerServiceClient(conn), transport.Outgoing(within(t), "", raft.ServerID(k.claims), "")
+			peer, ctx := peerpb.NewPeerServiceClient(
+				conn,
+			), transport.Outgoing(
+				within(t),
+				"",
+				raft.ServerID(k.claims),
+				"",
+			)
 			// The first Hello has no metadata. An empty address is not remembered.
-			if _, err := peer.Hello(within(t), &pb.HelloRequest{NodeId: k.claims}); auth.Denied(err) == k.hello {
+			if _, err := peer.Hello(within(t), &peerpb.HelloRequest{NodeId: k.claims}); auth.Denied(err) == k.hello {
 				t.Errorf("%s: Hello: %v", k.name, err)
 			}
-			if _, err := peer.ReadIndex(ctx, &pb.ReadIndexRequest{}); auth.Denied(err) == k.readIndex {
+			if _, err := peer.ReadIndex(ctx, &peerpb.ReadIndexRequest{}); auth.Denied(err) == k.readIndex {
 				t.Errorf("%s: ReadIndex: %v", k.name, err)
 			}
-			_, err := pb.NewRaftServiceClient(conn).RequestPreVote(ctx, &pb.RequestPreVoteRequest{})
+			_, err := peerpb.NewRaftServiceClient(conn).RequestPreVote(ctx, &peerpb.RequestPreVoteRequest{})
 			if auth.Denied(err) == k.readIndex {
 				t.Errorf("%s: RequestPreVote: %v", k.name, err)
 			}
-			if _, err := peer.Join(ctx, &pb.JoinRequest{NodeId: "n7"}); !auth.Denied(err) {
+			if _, err := peer.Join(ctx, &peerpb.JoinRequest{NodeId: "n7"}); !auth.Denied(err) {
 				t.Errorf("%s: Join under another ID: %v", k.name, err)
 			}
 		}

@@ -5,8 +5,8 @@ package testcluster
 import (
 	"testing"
 
+	"github.com/hastate/hastate/internal/base/proc"
 	"github.com/hastate/hastate/internal/base/sockets"
-	"github.com/hastate/hastate/internal/process/proc"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 

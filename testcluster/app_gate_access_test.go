@@ -18,7 +18,8 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
@@ -30,11 +31,11 @@ const (
 	withKey   = "Authorization: Bearer " + clientKey
 )
 
-func clientKeys(t *testing.T) *gate.APIKeys {
+func clientKeys(t *testing.T) *proxy.APIKeys {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "keys")
 	succeeds(t)(nil, os.WriteFile(path, []byte("team: "+clientKey+"\n"), 0o600))
-	keys, err := gate.OpenAPIKeys(path)
+	keys, err := proxy.OpenAPIKeys(path)
 	succeeds(t)(nil, err)
 	return keys
 }
@@ -45,7 +46,7 @@ type guardedCluster struct {
 	*secureCluster
 	t                *testing.T
 	cert             tls.Certificate
-	table            gate.AppTable
+	table            proxy.AppTable
 	raw              string
 	primary, standby *Member
 	epoch            uint64
@@ -74,14 +75,14 @@ func withGuardedCluster(t *testing.T, test func(*guardedCluster)) {
 				cfg.Gate.APIKeys = clientKeys(t)
 				cfg.Gate.Protect = true
 				cfg.Gate.IgnoreGroupHeader = true
-				cfg.Gate.Routes = []gate.Route{
-					{Path: "/pool", StripPath: true, Balance: gate.BalanceSpread},
+				cfg.Gate.Routes = []proxy.Route{
+					{Path: "/pool", StripPath: true, Balance: proxy.BalanceSpread},
 					{
 						Path:      "/spare",
 						StripPath: true,
-						Fallback:  &gate.Fallback{Targets: []string{"https://provider.invalid/secret-path"}},
+						Fallback:  &proxy.Fallback{Targets: []string{"https://provider.invalid/secret-path"}},
 					},
-					{Model: "scarce", Clients: &gate.ClientLimits{Rate: "2/day", BodyBytes: 100}},
+					{Model: "scarce", Clients: &proxy.ClientLimits{Rate: "2/day", BodyBytes: 100}},
 					{Model: "free", ServedModel: "small"},
 				}
 			}}),
@@ -89,9 +90,9 @@ func withGuardedCluster(t *testing.T, test func(*guardedCluster)) {
 		c.primary, c.epoch = c.WaitPrimary(0)
 		c.standby, c.cert = c.Others(c.primary)[0], ca.issue("laptop", auth.Gate)
 		wait.Elapse(3 * time.Second)
-		routes, err := pb.NewAppGateServiceClient(c.dial(c.standby, c.cert)).GetRoutes(
+		routes, err := peerpb.NewAppGateServiceClient(c.dial(c.standby, c.cert)).GetRoutes(
 			within(t),
-			&pb.GetRoutesRequest{},
+			&peerpb.GetRoutesRequest{},
 		)
 		succeeds(t)(nil, err)
 		succeeds(t)(nil, json.Unmarshal(routes.GetTable(), &c.table))

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	fake "github.com/hastate/hastate/examples/fakeengine/engine"
-	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -38,7 +38,7 @@ func (c *appCluster) availability() *pb.GetAvailabilityResponse {
 }
 
 func TestAppGate_IsInTheMembersMetrics(t *testing.T) {
-	withAppGate(t, gate.BalanceSpread, func(c *appCluster) {
+	withAppGate(t, proxy.BalanceSpread, func(c *appCluster) {
 		served := c.underLoad(func() {
 			wait.Elapse(3 * time.Second)
 			if queued := c.sumOf("queued_requests"); queued == 0 || queued > 2 {
@@ -55,7 +55,7 @@ func TestAppGate_IsInTheMembersMetrics(t *testing.T) {
 }
 
 func TestAppGate_RefusalsAreAProblemForAMinute(t *testing.T) {
-	withAppGate(t, gate.BalanceSpread, func(c *appCluster) {
+	withAppGate(t, proxy.BalanceSpread, func(c *appCluster) {
 		problems := func() string {
 			service := pb.NewClusterServiceClient(dial(c.t, c.WaitLeader()))
 			status, err := service.Status(within(c.t), &pb.StatusRequest{AskOthers: true})
@@ -92,7 +92,7 @@ func (c *appCluster) askFor(period time.Duration) {
 }
 
 func TestAppGate_PoolIsDownOnlyWithoutAnyServer(t *testing.T) {
-	withAppGate(t, gate.BalanceSpread, func(c *appCluster) {
+	withAppGate(t, proxy.BalanceSpread, func(c *appCluster) {
 		c.expectLeaseLoss()
 		c.askFor(time.Second) // the gate learns of all members from the first
 		all := c.Running()

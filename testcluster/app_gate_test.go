@@ -19,11 +19,11 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	fake "github.com/hastate/hastate/examples/fakeengine/engine"
-	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/resume"
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/api/appgate"
 	"github.com/hastate/hastate/internal/base/sockets"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -67,7 +67,7 @@ type appCluster struct {
 	gate appGate
 }
 
-func withAppGate(t *testing.T, balance gate.Balance, test func(*appCluster)) {
+func withAppGate(t *testing.T, balance proxy.Balance, test func(*appCluster)) {
 	t.Helper()
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -79,7 +79,7 @@ func withAppGate(t *testing.T, balance gate.Balance, test func(*appCluster)) {
 			c.Instances[0] = node.InstanceConfig{
 				Address:  c.Instances[0].Address,
 				Capacity: 2,
-				Attach:   instance.Config{Kind: "vllm", Target: s.all[c.NodeID].URL()},
+				Attach:   adapter.Config{Kind: "vllm", Target: s.all[c.NodeID].URL()},
 			}
 		}})
 		c.WaitReady()
@@ -125,7 +125,7 @@ func (c *appCluster) underLoad(fault func()) uint64 {
 
 func TestAppGate_SurvivesEachHost(t *testing.T) {
 	t.Parallel()
-	for name, balance := range map[string]gate.Balance{"one primary": "", "balanced": gate.BalanceSpread} {
+	for name, balance := range map[string]proxy.Balance{"one primary": "", "balanced": proxy.BalanceSpread} {
 		t.Run(name, func(t *testing.T) {
 			withAppGate(t, balance, func(c *appCluster) {
 				c.expectLeaseLoss()
@@ -144,7 +144,7 @@ func TestAppGate_SurvivesEachHost(t *testing.T) {
 }
 
 func TestAppGate_ServesAndStartsWithoutAQuorum(t *testing.T) {
-	withAppGate(t, gate.BalanceSpread, func(c *appCluster) {
+	withAppGate(t, proxy.BalanceSpread, func(c *appCluster) {
 		c.expectLeaseLoss()
 		all, members := c.Running(), c.Endpoints()
 		c.underLoad(func() {
@@ -180,7 +180,7 @@ func TestAppGate_MovesStreamsInASwitchover(t *testing.T) {
 }
 
 func TestAppGate_IsListedAndCounted(t *testing.T) {
-	withAppGate(t, gate.BalanceSpread, func(c *appCluster) {
+	withAppGate(t, proxy.BalanceSpread, func(c *appCluster) {
 		listed := func(m *Member) []*pb.AppGateStatus {
 			status, err := pb.NewClusterServiceClient(dial(c.t, m)).Status(within(c.t), &pb.StatusRequest{
 				AskOthers: true,
@@ -221,7 +221,7 @@ func TestAppGate_IsListedAndCounted(t *testing.T) {
 }
 
 func TestAppGate_LearnsRoutesAndMembers(t *testing.T) {
-	withAppGate(t, gate.BalanceSpread, func(c *appCluster) {
+	withAppGate(t, proxy.BalanceSpread, func(c *appCluster) {
 		aliased := func() (int, string) {
 			code, _, body := fetch(c.t, "POST", "http://"+c.gate.address+"/team/v1/completions",
 				`{"model":"gpt-4o","prompt":"hi","max_tokens":2}`)
@@ -233,14 +233,14 @@ func TestAppGate_LearnsRoutesAndMembers(t *testing.T) {
 		c.underLoad(func() {
 			for _, m := range c.Running() {
 				m.Stop()
-				route := gate.Route{
+				route := proxy.Route{
 					Path:        "/team",
 					StripPath:   true,
 					Model:       "gpt-4o",
 					ServedModel: fake.DefaultModel,
-					Balance:     gate.BalanceSpread,
+					Balance:     proxy.BalanceSpread,
 				}
-				m.Config().Gate.Routes = append([]gate.Route{route}, m.Config().Gate.Routes...)
+				m.Config().Gate.Routes = append([]proxy.Route{route}, m.Config().Gate.Routes...)
 				m.Start()
 				c.WaitReady()
 				wait.Elapse(2 * time.Second)
@@ -309,7 +309,7 @@ func TestAppGate_ExplainsAnOldCluster(t *testing.T) {
 }
 
 func TestAppGate_BalancesItsFirstRequests(t *testing.T) {
-	withAppGate(t, gate.BalanceSpread, func(c *appCluster) {
+	withAppGate(t, proxy.BalanceSpread, func(c *appCluster) {
 		var clients sync.WaitGroup
 		client := httpClient(c.t)
 		for i := range 6 { // as many as the servers have room for

@@ -13,9 +13,9 @@ import (
 	"time"
 
 	fake "github.com/hastate/hastate/examples/fakeengine/engine"
-	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/resume"
-	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -28,11 +28,11 @@ func underBalancedLoad(t *testing.T, mode resume.Mode, fault func(c *Cluster, s 
 	s := &engines{tb: t, mode: mode, all: map[string]*fake.Engine{}}
 	c := New(t, Options{Configure: func(c *node.Config) {
 		s.configure(c)
-		c.Gate.Routes[0].Balance = gate.BalanceSpread
+		c.Gate.Routes[0].Balance = proxy.BalanceSpread
 		c.Instances[0] = node.InstanceConfig{
 			Address:  c.Instances[0].Address,
 			Capacity: 2,
-			Attach:   instance.Config{Kind: "vllm", Target: s.all[c.NodeID].URL()},
+			Attach:   adapter.Config{Kind: "vllm", Target: s.all[c.NodeID].URL()},
 		}
 	}})
 	c.WaitReady()
@@ -119,7 +119,7 @@ func TestBalance_SpillsByPriorityAndMovesAtAStop(t *testing.T) {
 		s := &engines{tb: t, all: map[string]*fake.Engine{}}
 		c := New(t, Options{Configure: func(c *node.Config) {
 			s.configure(c)
-			c.Gate.Routes[0].Balance = gate.BalanceSpill
+			c.Gate.Routes[0].Balance = proxy.BalanceSpill
 			c.Instances[0].Tags = &pb.InstanceTags{Priority: map[string]int32{"n3": 2, "n2": 1}[c.NodeID]}
 		}})
 		c.WaitReady()
@@ -149,7 +149,7 @@ func TestBalance_RolloutDrainsBeforeItLoads(t *testing.T) {
 		s := &engines{tb: t, mode: resume.Never, all: map[string]*fake.Engine{}}
 		c := New(t, Options{Model: version(1), Configure: func(c *node.Config) {
 			s.configure(c)
-			c.Gate.Routes[0].Balance, c.Instances[0].Capacity = gate.BalanceSpread, 2
+			c.Gate.Routes[0].Balance, c.Instances[0].Capacity = proxy.BalanceSpread, 2
 		}})
 		cl := registerVersions(t, c)
 		wait.Elapse(5 * time.Second)

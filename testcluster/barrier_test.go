@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/transport"
@@ -93,8 +94,8 @@ func (s *scene) commitUnknownTo(next, third *Member) bool {
 }
 
 const (
-	canvassKind  = pb.PeerService_Canvass_FullMethodName
-	nominateKind = pb.PeerService_Nominate_FullMethodName
+	canvassKind  = peerpb.PeerService_Canvass_FullMethodName
+	nominateKind = peerpb.PeerService_Nominate_FullMethodName
 )
 
 // leadWithoutCommit lets next lead while nobody confirms its entries to it, until

@@ -16,9 +16,9 @@ import (
 
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/internal/gate/apikeys"
+	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/security/auth"
-	"github.com/hastate/hastate/internal/security/clientkeys"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -37,10 +37,10 @@ func keyedCluster(t *testing.T, keys string) *Cluster {
 		_, _ = io.WriteString(w, `{"data":[]}`)
 	}))
 	c := New(t, Options{Configure: func(cfg *node.Config) {
-		file, err := gate.OpenAPIKeys(path)
+		file, err := proxy.OpenAPIKeys(path)
 		succeeds(t)(nil, err)
 		cfg.Gate.Listen, cfg.Gate.APIKeys, cfg.Gate.Group = newAddress(t), file, "chat"
-		cfg.Gate.Routes = []gate.Route{{Model: "chat", Group: "chat"}, {Model: "coder", Group: "code"}}
+		cfg.Gate.Routes = []proxy.Route{{Model: "chat", Group: "chat"}, {Model: "coder", Group: "code"}}
 		chat, code := cfg.Instances[0], cfg.Instances[0]
 		chat.Group, code.Group, code.Attach.Target = "chat", "code", newInstance(t, nil).Address()
 		chat.Address, code.Address = server.Listener.Addr().String(), server.Listener.Addr().String()
@@ -63,14 +63,14 @@ func TestClientKeys_ARemovedKeyStopsWorkingEverywhere(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const chat = `{"model":"chat"}`
 		c := keyedCluster(t, "app: kept\nci: leaked\nold: unrecorded\n")
-		kept := clientkeys.Set{clientkeys.Hash("kept"): "app"}
-		both := clientkeys.Set{clientkeys.Hash("kept"): "app", clientkeys.Hash("leaked"): "ci"}
-		record := func(current, earlier clientkeys.Set, removed ...string) {
+		kept := apikeys.ClientKeys{apikeys.Hash("kept"): "app"}
+		both := apikeys.ClientKeys{apikeys.Hash("kept"): "app", apikeys.Hash("leaked"): "ci"}
+		record := func(current, earlier apikeys.ClientKeys, removed ...string) {
 			t.Helper()
-			change, err := clientkeys.Compare(within(t), c.Client(), current, earlier)
+			change, err := apikeys.CompareKeys(within(t), c.Client(), current, earlier)
 			succeeds(t)(nil, err)
 			succeeds(t)(nil, change.Record(within(t), c.Client()))
-			again, err := clientkeys.Compare(within(t), c.Client(), current, earlier)
+			again, err := apikeys.CompareKeys(within(t), c.Client(), current, earlier)
 			if !slices.Equal(change.Removed, removed) || err != nil || !again.Empty() {
 				t.Fatalf("removed %q, want %q; then %+v, %v", change.Removed, removed, again, err)
 			}
@@ -80,7 +80,7 @@ func TestClientKeys_ARemovedKeyStopsWorkingEverywhere(t *testing.T) {
 		app, down := startAppGate(t, insecure.NewCredentials(), c.Endpoints()...), c.Running()[0]
 		askWithKey(t, app.address, "leaked", chat, http.StatusOK)
 		down.Stop()
-		record(kept, clientkeys.Set{clientkeys.Hash("unrecorded"): "old"}, "ci", "old")
+		record(kept, apikeys.ClientKeys{apikeys.Hash("unrecorded"): "old"}, "ci", "old")
 
 		down.Start()
 		for _, address := range []string{
@@ -90,12 +90,12 @@ func TestClientKeys_ARemovedKeyStopsWorkingEverywhere(t *testing.T) {
 			askWithKey(t, address, "unrecorded", chat, http.StatusUnauthorized)
 			askWithKey(t, address, "kept", chat, http.StatusOK)
 		}
-		_, err := clientkeys.Compare(within(t), c.Client(), both, nil)
-		if !errors.Is(err, clientkeys.ErrRemoved) || !strings.Contains(err.Error(), clientkeys.RemovedID("leaked")) {
+		_, err := apikeys.CompareKeys(within(t), c.Client(), both, nil)
+		if !errors.Is(err, apikeys.ErrRemoved) || !strings.Contains(err.Error(), apikeys.RemovedID("leaked")) {
 			t.Fatalf("the key is listed again: %v", err)
 		}
 		succeeds(t)(c.Client().Sessions(auth.FleetGroup).Delete(within(t), &pb.DeleteRequest{
-			Id: clientkeys.RemovedID("leaked"),
+			Id: apikeys.RemovedID("leaked"),
 		}))
 		record(both, nil)
 		askWithKey(t, down.Node().GateAddress(), "leaked", chat, http.StatusOK)

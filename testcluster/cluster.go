@@ -19,7 +19,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/storage/logstore"
 	"github.com/hastate/hastate/internal/testutil/memdir"
 	"github.com/hastate/hastate/internal/testutil/wait"
@@ -130,7 +130,7 @@ func (c *Cluster) newMember(id, folder, listen string) *Member {
 		m.config.Instances = []node.InstanceConfig{{
 			Group:   hastate.DefaultGroup,
 			Address: m.Instance.Address(),
-			Attach: instance.Config{
+			Attach: adapter.Config{
 				Kind:     "grpc",
 				Target:   m.Instance.Address(),
 				Interval: 400 * time.Millisecond,

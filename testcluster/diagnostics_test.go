@@ -8,7 +8,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -65,7 +65,7 @@ func TestStatus_FailedPromotion(t *testing.T) {
 	// not wait for it.
 	synctest.Test(t, func(t *testing.T) {
 		c := withFaultyStandby(t, func(cfg *node.Config) {
-			cfg.Instances[0].Attach.Hooks = instance.Hooks{Promote: []string{"false"}, Demote: []string{"true"}}
+			cfg.Instances[0].Attach.Hooks = adapter.Hooks{Promote: []string{"false"}, Demote: []string{"true"}}
 		})
 		waitStatus(t, c.Members[0], true, func(st *pb.StatusResponse) bool {
 			return st.GetStandbys()[0].GetEligible() == 2

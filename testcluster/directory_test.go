@@ -11,14 +11,15 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // withStar runs a test in the smallest cluster whose replicas do not greet each other. The first
 // replica is the primary.
-func withStar(t *testing.T, balance gate.Balance, test func(*testing.T, *fleet)) {
+func withStar(t *testing.T, balance proxy.Balance, test func(*testing.T, *fleet)) {
 	t.Helper()
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -77,7 +78,7 @@ func TestStar_ReplicasFollowEachOther(t *testing.T) {
 		watcher, moved, lost := f.replicas[1], f.replicas[2], f.replicas[3]
 		sees := f.seesRunningReplicas(watcher)
 		wait.Holds(t, 5*time.Second, sees)
-		if n := f.Network.Sent(raftID(watcher), raftID(moved), pb.PeerService_Hello_FullMethodName); n > 3 {
+		if n := f.Network.Sent(raftID(watcher), raftID(moved), peerpb.PeerService_Hello_FullMethodName); n > 3 {
 			t.Errorf("one replica has greeted another %d times", n)
 		}
 		f.move(moved)
@@ -90,7 +91,7 @@ func TestStar_ReplicasFollowEachOther(t *testing.T) {
 }
 
 func TestStar_ServesWithoutAnyVoter(t *testing.T) {
-	withStar(t, gate.BalanceSpread, func(t *testing.T, f *fleet) { //nolint:thelper // the body of the test
+	withStar(t, proxy.BalanceSpread, func(t *testing.T, f *fleet) { //nolint:thelper // the body of the test
 		f.expectLeaseLoss()
 		sees := f.seesRunningReplicas(f.replicas[1])
 		for _, m := range f.voters {

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	fake "github.com/hastate/hastate/examples/fakeengine/engine"
-	"github.com/hastate/hastate/gate"
-	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -23,11 +23,11 @@ func TestDrill_IsolationMovesBalancedStreams(t *testing.T) {
 		s := &engines{tb: t, all: map[string]*fake.Engine{}}
 		c := New(t, Options{Configure: func(c *node.Config) {
 			s.configure(c)
-			c.Gate.Routes[0].Balance = gate.BalanceSpill
+			c.Gate.Routes[0].Balance = proxy.BalanceSpill
 			// With a preset's gate fencing, the demotion itself moves nothing.
 			c.Instances[0] = node.InstanceConfig{
 				Address: c.Instances[0].Address,
-				Attach:  instance.Config{Kind: "vllm", Target: s.all[c.NodeID].URL()},
+				Attach:  adapter.Config{Kind: "vllm", Target: s.all[c.NodeID].URL()},
 			}
 		}})
 		c.WaitReady()

@@ -19,12 +19,12 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/primary/rollout"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/rollout"
 	"github.com/hastate/hastate/server"
 )
 
@@ -62,7 +62,7 @@ func (h *goHosts) attach(c *node.Config) {
 	c.Instances = []node.InstanceConfig{{
 		Group:   hastate.DefaultGroup,
 		Address: httpServer(h.t, s.Handler(appendTurn)).Listener.Addr().String(),
-		Attach:  instance.Config{Kind: instance.KindGRPC, Service: s.Service()},
+		Attach:  adapter.Config{Kind: adapter.KindGRPC, Service: s.Service()},
 	}}
 }
 

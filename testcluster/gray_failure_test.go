@@ -16,7 +16,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -39,10 +39,10 @@ func withGrayCluster(t *testing.T, test func(*testing.T, *grayCluster), options 
 		c := &grayCluster{t: t, servers: s, Cluster: New(t, Options{Configure: func(cfg *node.Config) {
 			s.configure(cfg)
 			cfg.HTTPListen = newAddress(t)
-			cfg.Instances[0].Attach = instance.Config{
-				Kind:   instance.KindHTTP,
+			cfg.Instances[0].Attach = adapter.Config{
+				Kind:   adapter.KindHTTP,
 				Target: s.servers[cfg.NodeID].URL,
-				Fence:  instance.FenceGate,
+				Fence:  adapter.FenceGate,
 			}
 			for _, option := range options {
 				option(cfg)

@@ -14,10 +14,10 @@ import (
 	"time"
 
 	fake "github.com/hastate/hastate/examples/fakeengine/engine"
-	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/resume"
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/sockets"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/observe/describe"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
@@ -42,13 +42,13 @@ func newWatchedPool(t *testing.T) *watchedPool {
 	}
 	p.Cluster = New(t, Options{Configure: func(c *node.Config) {
 		p.engines.configure(c)
-		c.Gate.Routes[0].Balance = gate.BalanceSpread
-		leased := gate.Route{Path: "/leased", StripPath: true, Resume: resume.Always}
-		c.Gate.Routes = []gate.Route{leased, c.Gate.Routes[0]}
+		c.Gate.Routes[0].Balance = proxy.BalanceSpread
+		leased := proxy.Route{Path: "/leased", StripPath: true, Resume: resume.Always}
+		c.Gate.Routes = []proxy.Route{leased, c.Gate.Routes[0]}
 		address := p.startProxy(t, c.NodeID)
 		c.Instances[0] = node.InstanceConfig{
 			Address: address,
-			Attach:  instance.Config{Kind: "vllm", Target: "http://" + address},
+			Attach:  adapter.Config{Kind: "vllm", Target: "http://" + address},
 		}
 	}})
 	p.WaitReady()

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 )
@@ -76,11 +76,11 @@ func TestFailsafe_RightAfterARestart(t *testing.T) {
 
 // demoteCounter stands in for a demote hook, whose process cannot run on fake time.
 type demoteCounter struct {
-	instance.Instance
+	adapter.Instance
 	calls *atomic.Int32
 }
 
-func (d demoteCounter) Demote(ctx context.Context, order instance.Demotion) error {
+func (d demoteCounter) Demote(ctx context.Context, order adapter.Demotion) error {
 	d.calls.Add(1)
 	return d.Instance.Demote(ctx, order)
 }
@@ -109,9 +109,9 @@ func TestPause_WithADemoteHook(t *testing.T) {
 		}
 	}, func(cfg *node.Config) {
 		cfg.Instances[0].Attach.Hooks.Demote = []string{"true"}
-		cfg.Instances[0].Open = func(attach instance.Config) (instance.Instance, error) {
+		cfg.Instances[0].Open = func(attach adapter.Config) (adapter.Instance, error) {
 			attach.Hooks.Demote = nil
-			in, err := instance.Open(attach)
+			in, err := adapter.Open(attach)
 			return demoteCounter{in, &calls}, err
 		}
 	})

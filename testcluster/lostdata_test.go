@@ -16,6 +16,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/storage/logstore"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
@@ -223,8 +224,8 @@ func TestLostData_AnOlderFolder(t *testing.T) {
 			}
 			return nil
 		})
-		vote := &pb.RequestVoteRequest{Term: 99}
-		_, err := pb.NewRaftServiceClient(dial(t, victim)).RequestVote(within(t), vote)
+		vote := &peerpb.RequestVoteRequest{Term: 99}
+		_, err := peerpb.NewRaftServiceClient(dial(t, victim)).RequestVote(within(t), vote)
 		if err == nil || !strings.Contains(err.Error(), "suspended") {
 			t.Fatalf("a request for its vote: %v", err)
 		}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/hastate/hastate"
 	fake "github.com/hastate/hastate/examples/fakeengine/engine"
-	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -36,7 +36,7 @@ func TestFailover_OllamaWaitsForThePull(t *testing.T) {
 			cfg.Instances = []node.InstanceConfig{{
 				Group:   hastate.DefaultGroup,
 				Address: address,
-				Attach:  instance.Config{Kind: "ollama", Target: e.URL(), Model: "wanted"},
+				Attach:  adapter.Config{Kind: "ollama", Target: e.URL(), Model: "wanted"},
 			}}
 		}})
 		state := c.WaitLeader().Node().Machine()

@@ -16,6 +16,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/cluster/recovery"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
@@ -141,9 +142,9 @@ func TestRecover_TwoOfThree(t *testing.T) {
 			awaitProblem(t, m, "to rejoin, stop it, move its data directory aside")
 		}
 		awaitProblem(t, survivor, "which 'hactl recover' removed")
-		vote := &pb.RequestVoteRequest{Term: 1 << 60, LeadershipTransfer: true}
+		vote := &peerpb.RequestVoteRequest{Term: 1 << 60, LeadershipTransfer: true}
 		ctx := transport.Outgoing(within(t), process.Machine().ClusterID(), raftID(lost[0]), raftID(survivor))
-		_, err = pb.NewRaftServiceClient(dial(t, survivor)).RequestVote(ctx, vote)
+		_, err = peerpb.NewRaftServiceClient(dial(t, survivor)).RequestVote(ctx, vote)
 		if err == nil || !strings.Contains(err.Error(), "has separated it") {
 			t.Errorf("a former member's request with a higher term: %v", err)
 		}

@@ -12,7 +12,7 @@ import (
 
 	fake "github.com/hastate/hastate/examples/fakeengine/engine"
 	"github.com/hastate/hastate/gate/resume"
-	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -24,10 +24,10 @@ func TestStatus_ShowsResumeSupportWithoutTraffic(t *testing.T) {
 			s := &engines{tb: t, dialect: kind, all: map[string]*fake.Engine{}}
 			c := New(t, Options{Configure: func(c *node.Config) {
 				s.configure(c)
-				c.Instances[0].Open, c.Instances[0].Attach = nil, instance.Config{
+				c.Instances[0].Open, c.Instances[0].Attach = nil, adapter.Config{
 					Kind:   kind,
 					Target: s.all[c.NodeID].URL(),
-					Fence:  instance.FenceGate,
+					Fence:  adapter.FenceGate,
 				}
 			}})
 			c.WaitReady()

@@ -18,8 +18,8 @@ import (
 	"testing/synctest"
 
 	fake "github.com/hastate/hastate/examples/fakeengine/engine"
-	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 )
@@ -51,7 +51,7 @@ func (s *engines) configure(c *node.Config) {
 	<-e.Loaded()
 	s.all[c.NodeID] = e
 	c.Gate.Listen = newAddress(s.tb)
-	c.Gate.Routes = []gate.Route{{Resume: s.mode}}
+	c.Gate.Routes = []proxy.Route{{Resume: s.mode}}
 	c.Instances[0].Address = strings.TrimPrefix(e.URL(), "http://")
 }
 

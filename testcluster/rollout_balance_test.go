@@ -12,9 +12,9 @@ import (
 	"time"
 
 	fake "github.com/hastate/hastate/examples/fakeengine/engine"
-	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/resume"
-	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -33,7 +33,7 @@ func newBusyPool(t *testing.T, size int) (_ *busyPool, stop func()) {
 	p := &busyPool{engines: &engines{tb: t, mode: resume.Auto, slots: slots, all: map[string]*fake.Engine{}}}
 	p.Cluster = New(t, Options{Nodes: size, Model: version(1), Configure: func(c *node.Config) {
 		p.engines.configure(c)
-		c.Gate.Routes[0].Balance, c.Instances[0].Capacity = gate.BalanceSpread, slots
+		c.Gate.Routes[0].Balance, c.Instances[0].Capacity = proxy.BalanceSpread, slots
 	}})
 	registerVersions(t, p.Cluster)
 	wait.Elapse(5 * time.Second)
@@ -170,7 +170,7 @@ func TestElection_PrefersTheLastPrimarysModel(t *testing.T) {
 			c.Instances[0] = node.InstanceConfig{
 				Address: strings.TrimPrefix(e.URL(), "http://"),
 				Tags:    &pb.InstanceTags{Priority: priority},
-				Attach:  instance.Config{Kind: "vllm", Target: e.URL()},
+				Attach:  adapter.Config{Kind: "vllm", Target: e.URL()},
 			}
 		}})
 		epoch := makePrimary(t, c, c.Member("n1"))

@@ -23,11 +23,11 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	fake "github.com/hastate/hastate/examples/fakeengine/engine"
-	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/resume"
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/api/appgate"
 	"github.com/hastate/hastate/internal/base/sockets"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/testutil/exhaustive"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
@@ -94,7 +94,7 @@ type fleet struct {
 }
 
 // startFleet starts all nodes at once.
-func startFleet(t *testing.T, nodes int, balance gate.Balance) *fleet {
+func startFleet(t *testing.T, nodes int, balance proxy.Balance) *fleet {
 	t.Helper()
 	f := &fleet{
 		t:       t,
@@ -108,7 +108,7 @@ func startFleet(t *testing.T, nodes int, balance gate.Balance) *fleet {
 		c.ClientTLS, c.ServerTLS, c.Gate.Routes[0].Balance = f.wires[c.NodeID], f.wires[c.NodeID], balance
 		c.Instances[0] = node.InstanceConfig{
 			Address: c.Instances[0].Address,
-			Attach:  instance.Config{Kind: "vllm", Target: f.all[c.NodeID].URL()},
+			Attach:  adapter.Config{Kind: "vllm", Target: f.all[c.NodeID].URL()},
 		}
 	}})
 	f.voters = slices.Clone(f.Members)
@@ -209,7 +209,7 @@ func measureFleet(t *testing.T, nodes, appGates int) map[string]wireLoad {
 	const period = 10 * time.Second
 	loads := map[string]wireLoad{}
 	synctest.Test(t, func(t *testing.T) {
-		f := startFleet(t, nodes, gate.BalanceSpread)
+		f := startFleet(t, nodes, proxy.BalanceSpread)
 		f.expectLeaseLoss()
 		var apps []*wire
 		take := func(state string) {

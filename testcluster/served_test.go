@@ -13,7 +13,7 @@ import (
 
 	"github.com/hastate/hastate"
 	fake "github.com/hastate/hastate/examples/fakeengine/engine"
-	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/node"
 )
 
@@ -40,11 +40,11 @@ func (s oneAtATime) configure(tb testing.TB, c *node.Config) {
 	c.Gate.Listen = newAddress(tb)
 	c.Instances = []node.InstanceConfig{{
 		Group: hastate.DefaultGroup, Address: strings.TrimPrefix(e.URL(), "http://"),
-		Attach: instance.Config{
+		Attach: adapter.Config{
 			Kind: "ollama", Target: e.URL(), Model: model, Interval: 100 * time.Millisecond,
-			Stall:  instance.Stall{Decode: 3 * time.Second, Prefill: 3 * time.Second, Idle: time.Second},
-			Canary: instance.Canary{Interval: 200 * time.Millisecond, Failures: 2, Blind: true},
-			Hooks:  instance.Hooks{Demote: []string{"true"}},
+			Stall:  adapter.Stall{Decode: 3 * time.Second, Prefill: 3 * time.Second, Idle: time.Second},
+			Canary: adapter.Canary{Interval: 200 * time.Millisecond, Failures: 2, Blind: true},
+			Hooks:  adapter.Hooks{Demote: []string{"true"}},
 		},
 	}}
 }

@@ -18,6 +18,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -305,7 +306,7 @@ func TestSessions_AppliedOnceThoughTheAnswerIsLost(t *testing.T) {
 				Session: &pb.Session{Id: "s", Value: []byte("once")},
 			}
 		}
-		held := c.Network.HoldResponses(raftID(via), raftID(leader), pb.PeerService_Forward_FullMethodName)
+		held := c.Network.HoldResponses(raftID(via), raftID(leader), peerpb.PeerService_Forward_FullMethodName)
 		defer held.Release()
 		lost := make(chan uint64, 1)
 		conn := dial(t, via)

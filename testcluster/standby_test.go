@@ -14,14 +14,14 @@ import (
 
 	"github.com/hastate/hastate"
 	fake "github.com/hastate/hastate/examples/fakeengine/engine"
-	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // attachDefault attaches a fake model server that runs with its default settings.
-func attachDefault(t *testing.T, c *node.Config, kind string, fence instance.Fence, gate bool) {
+func attachDefault(t *testing.T, c *node.Config, kind string, fence adapter.Fence, gate bool) {
 	t.Helper()
 	e := fake.New(fake.Config{Dialect: kind})
 	if err := e.Start(); err != nil {
@@ -35,7 +35,7 @@ func attachDefault(t *testing.T, c *node.Config, kind string, fence instance.Fen
 	c.HTTPListen = newAddress(t)
 	c.Instances = []node.InstanceConfig{{
 		Address: strings.TrimPrefix(e.URL(), "http://"),
-		Attach:  instance.Config{Kind: kind, Target: e.URL(), Fence: fence},
+		Attach:  adapter.Config{Kind: kind, Target: e.URL(), Fence: fence},
 	}}
 }
 
@@ -130,11 +130,11 @@ func TestStandby_CannotBeFenced(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		kind  string
-		fence instance.Fence
+		fence adapter.Fence
 		gate  bool
 	}{
-		"vllm without a gate":            {"vllm", instance.FenceAuto, false},
-		"llamacpp, kill without a child": {"llamacpp", instance.FenceKill, true},
+		"vllm without a gate":            {"vllm", adapter.FenceAuto, false},
+		"llamacpp, kill without a child": {"llamacpp", adapter.FenceKill, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -17,13 +17,13 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/hastate/hastate/internal/storage/diskerr"
+	"github.com/hastate/hastate/internal/base/fsutil"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-var errSync = diskerr.Final(syscall.EIO)
+var errSync = fsutil.Final(syscall.EIO)
 
 // syncFault fails one log write in a way that cannot be retried.
 type syncFault struct{ armed atomic.Bool }

@@ -18,8 +18,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -73,17 +73,17 @@ func withResponseStore(t *testing.T, test func(*testing.T, *responseStore)) {
 		address := httpServer(t, http.HandlerFunc(echoResponses)).Listener.Addr().String()
 		c := New(t, Options{Configure: func(c *node.Config) {
 			c.Gate.Listen, c.Instances[0].Address = newAddress(t), address
-			c.Gate.StoreResponses, c.Gate.Protect, c.Gate.Responses = true, true, gate.ResponseLimits{
+			c.Gate.StoreResponses, c.Gate.Protect, c.Gate.Responses = true, true, proxy.ResponseLimits{
 				TTL:   time.Minute,
 				Quota: 1 << 20,
 			}
-			c.Gate.Routes = []gate.Route{{Path: "/plain", StripPath: true}}
-			c.Gate.Fallback = &gate.Fallback{Targets: []string{"local"}}
+			c.Gate.Routes = []proxy.Route{{Path: "/plain", StripPath: true}}
+			c.Gate.Fallback = &proxy.Fallback{Targets: []string{"local"}}
 			if strings.HasPrefix(t.Name(), "TestAppGate") {
 				c.Gate.Resume = resume.Auto // it has no local server to fall back on
 			}
 			if strings.HasPrefix(t.Name(), "TestStoredResponses_ByModelWithAFullBuffer") {
-				c.Gate.Routes = append(c.Gate.Routes, gate.Route{
+				c.Gate.Routes = append(c.Gate.Routes, proxy.Route{
 					Model:          "*",
 					StoreResponses: true,
 					Fallback:       c.Gate.Fallback,

@@ -13,7 +13,7 @@ import (
 
 	"github.com/tidwall/gjson"
 
-	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/observe/describe"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -44,7 +44,7 @@ func TestTokens_AResumedResponseCountsOnce(t *testing.T) {
 	t.Parallel()
 	for _, entry := range []string{"member", "application gate"} {
 		t.Run(entry, func(t *testing.T) {
-			withAppGate(t, gate.BalanceSpread, func(c *appCluster) {
+			withAppGate(t, proxy.BalanceSpread, func(c *appCluster) {
 				address := c.gate.address
 				if entry == "member" {
 					address = c.Members[0].Config().Gate.Listen
@@ -83,7 +83,7 @@ func TestTokens_AResumedResponseCountsOnce(t *testing.T) {
 }
 
 func TestStatus_ShowsTheLoad(t *testing.T) {
-	withAppGate(t, gate.BalanceSpread, func(c *appCluster) {
+	withAppGate(t, proxy.BalanceSpread, func(c *appCluster) {
 		wait.Elapse(time.Second) // until the new gate has the servers' reports
 		c.underLoad(func() {     // eight clients, and three servers with two slots each
 			wait.Elapse(1500 * time.Millisecond)

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/engine/preset"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -77,14 +77,14 @@ func (e *engine) Silence(context.Context) error              { return nil }
 func (e *engine) Close() error                               { return nil }
 
 // withEngines is a cluster whose engines may stand still for so long.
-func withEngines(t *testing.T, interval time.Duration, stall instance.Stall) (*Cluster, map[string]*engine) {
+func withEngines(t *testing.T, interval time.Duration, stall adapter.Stall) (*Cluster, map[string]*engine) {
 	t.Helper()
 	engines := map[string]*engine{}
 	c := New(t, Options{NoInstances: true, Configure: func(cfg *node.Config) {
 		e := &engine{}
 		engines[cfg.NodeID] = e
 		cfg.Instances = []node.InstanceConfig{
-			{Group: hastate.DefaultGroup, Address: "127.0.0.1:1", Attach: instance.Config{
+			{Group: hastate.DefaultGroup, Address: "127.0.0.1:1", Attach: adapter.Config{
 				Kind: "fake", Target: cfg.NodeID, Server: e, Interval: interval, Stall: stall,
 			}},
 		}
@@ -121,7 +121,7 @@ func TestFailover_EngineHangs(t *testing.T) {
 			stall    = 2 * time.Second
 			interval = 100 * time.Millisecond
 		)
-		c, engines := withEngines(t, interval, instance.Stall{Prefill: stall})
+		c, engines := withEngines(t, interval, adapter.Stall{Prefill: stall})
 		primary, epoch := c.WaitPrimary(0)
 		e := engines[primary.ID]
 		enough := e.seen() + 2*int(stall/interval)
@@ -162,7 +162,7 @@ func recordSays(at, of *Member, why string) error {
 func TestSwitchover_EngineOfTheTargetHangs(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, engines := withEngines(t, 100*time.Millisecond, instance.Stall{
+		c, engines := withEngines(t, 100*time.Millisecond, adapter.Stall{
 			Prefill: time.Hour,
 			Idle:    500 * time.Millisecond,
 		})

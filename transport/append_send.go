@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
 // isHeartbeat tells a heartbeat from an append without entries, which has a
@@ -134,8 +134,8 @@ func (t *Transport) heartbeat(
 		id,
 		"heartbeat",
 		t.opts.Heartbeat/2,
-		func(ctx context.Context, c pb.RaftServiceClient) (*raft.AppendEntriesResponse, error) {
-			out, err := c.Heartbeat(ctx, &pb.HeartbeatRequest{Append: in})
+		func(ctx context.Context, c peerpb.RaftServiceClient) (*raft.AppendEntriesResponse, error) {
+			out, err := c.Heartbeat(ctx, &peerpb.HeartbeatRequest{Append: in})
 			if err != nil {
 				return nil, err
 			}

@@ -15,7 +15,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/clock"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
 // Requests to peers, one message each. Pipelines and snapshots have files of
@@ -65,7 +65,7 @@ func ask[R raft.WithRPCHeader](
 	id raft.ServerID,
 	what string,
 	timeout time.Duration,
-	exchange func(context.Context, pb.RaftServiceClient) (R, error),
+	exchange func(context.Context, peerpb.RaftServiceClient) (R, error),
 ) (R, clock.Instant, error) {
 	var none R
 	p, err := t.peer(id)
@@ -105,7 +105,7 @@ func (t *Transport) RequestVote(
 		id,
 		"request vote",
 		t.opts.Heartbeat,
-		func(ctx context.Context, c pb.RaftServiceClient) (*raft.RequestVoteResponse, error) {
+		func(ctx context.Context, c peerpb.RaftServiceClient) (*raft.RequestVoteResponse, error) {
 			out, err := c.RequestVote(ctx, voteRequestToProto(args), grpc.WaitForReady(true))
 			if err != nil {
 				return nil, err
@@ -136,7 +136,7 @@ func (t *Transport) RequestPreVote(
 		id,
 		"request pre-vote",
 		t.opts.Heartbeat,
-		func(ctx context.Context, c pb.RaftServiceClient) (*raft.RequestPreVoteResponse, error) {
+		func(ctx context.Context, c peerpb.RaftServiceClient) (*raft.RequestPreVoteResponse, error) {
 			out, err := c.RequestPreVote(ctx, preVoteRequestToProto(args), grpc.WaitForReady(true))
 			if err != nil {
 				return nil, err
@@ -165,7 +165,7 @@ func (t *Transport) TimeoutNow(
 		id,
 		"timeout-now",
 		t.opts.Election,
-		func(ctx context.Context, c pb.RaftServiceClient) (*raft.TimeoutNowResponse, error) {
+		func(ctx context.Context, c peerpb.RaftServiceClient) (*raft.TimeoutNowResponse, error) {
 			out, err := c.TimeoutNow(ctx, timeoutNowRequestToProto(args, t.opts.Election))
 			if err != nil {
 				return nil, err

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
 // receiveAhead is how many requests of a pipeline are taken from the stream
@@ -23,7 +23,7 @@ const receiveAhead = 16
 // is busy, appends gather here, and it is given them as one: it then makes one
 // write to its log, with one fsync, out of many.
 func (s *service) AppendPipeline(
-	stream grpc.BidiStreamingServer[pb.AppendPipelineRequest, pb.AppendPipelineResponse],
+	stream grpc.BidiStreamingServer[peerpb.AppendPipelineRequest, peerpb.AppendPipelineResponse],
 ) error {
 	ctx := stream.Context()
 	from, err := s.t.admit(ctx, true)
@@ -40,7 +40,7 @@ func (s *service) AppendPipeline(
 		t:  s.t,
 		in: in,
 		answer: func(r *raft.AppendEntriesResponse) error {
-			return stream.Send(&pb.AppendPipelineResponse{Append: appendResponseToProto(r)})
+			return stream.Send(&peerpb.AppendPipelineResponse{Append: appendResponseToProto(r)})
 		},
 	}
 	return c.run(ctx)
@@ -53,7 +53,7 @@ type arrival struct {
 }
 
 func receiveAppends(
-	stream grpc.BidiStreamingServer[pb.AppendPipelineRequest, pb.AppendPipelineResponse],
+	stream grpc.BidiStreamingServer[peerpb.AppendPipelineRequest, peerpb.AppendPipelineResponse],
 	from raft.ServerID,
 	in chan<- arrival,
 ) {

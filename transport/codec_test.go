@@ -13,7 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 	"google.golang.org/protobuf/proto"
 
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
 // fillRandom gives every field, down to the last, a value that is not zero. It
@@ -81,7 +81,7 @@ func TestCodecCarriesEveryField(t *testing.T) {
 			if err != nil {
 				return nil, nil, err
 			}
-			out, err := logFromProto(through(t, m, &pb.RaftLog{}))
+			out, err := logFromProto(through(t, m, &peerpb.RaftLog{}))
 			return in, out, err
 		},
 		"append request": func(rng *rand.Rand) (any, any, error) {
@@ -91,37 +91,39 @@ func TestCodecCarriesEveryField(t *testing.T) {
 			if err != nil {
 				return nil, nil, err
 			}
-			out, err := appendRequestFromProto(through(t, m, &pb.AppendEntriesRequest{}))
+			out, err := appendRequestFromProto(through(t, m, &peerpb.AppendEntriesRequest{}))
 			return in, out, err
 		},
 		"append response": func(rng *rand.Rand) (any, any, error) {
 			in := &raft.AppendEntriesResponse{}
 			fillRandom(t, reflect.ValueOf(in).Elem(), rng)
-			out, err := appendResponseFromProto(through(t, appendResponseToProto(in), &pb.AppendEntriesResponse{}))
+			out, err := appendResponseFromProto(through(t, appendResponseToProto(in), &peerpb.AppendEntriesResponse{}))
 			return in, out, err
 		},
 		"vote request": func(rng *rand.Rand) (any, any, error) {
 			in := &raft.RequestVoteRequest{}
 			fillRandom(t, reflect.ValueOf(in).Elem(), rng)
-			out, err := voteRequestFromProto(through(t, voteRequestToProto(in), &pb.RequestVoteRequest{}))
+			out, err := voteRequestFromProto(through(t, voteRequestToProto(in), &peerpb.RequestVoteRequest{}))
 			return in, out, err
 		},
 		"vote response": func(rng *rand.Rand) (any, any, error) {
 			in := &raft.RequestVoteResponse{}
 			fillRandom(t, reflect.ValueOf(in).Elem(), rng)
-			out, err := voteResponseFromProto(through(t, voteResponseToProto(in), &pb.RequestVoteResponse{}))
+			out, err := voteResponseFromProto(through(t, voteResponseToProto(in), &peerpb.RequestVoteResponse{}))
 			return in, out, err
 		},
 		"pre-vote request": func(rng *rand.Rand) (any, any, error) {
 			in := &raft.RequestPreVoteRequest{}
 			fillRandom(t, reflect.ValueOf(in).Elem(), rng)
-			out, err := preVoteRequestFromProto(through(t, preVoteRequestToProto(in), &pb.RequestPreVoteRequest{}))
+			out, err := preVoteRequestFromProto(through(t, preVoteRequestToProto(in), &peerpb.RequestPreVoteRequest{}))
 			return in, out, err
 		},
 		"pre-vote response": func(rng *rand.Rand) (any, any, error) {
 			in := &raft.RequestPreVoteResponse{}
 			fillRandom(t, reflect.ValueOf(in).Elem(), rng)
-			out, err := preVoteResponseFromProto(through(t, preVoteResponseToProto(in), &pb.RequestPreVoteResponse{}))
+			out, err := preVoteResponseFromProto(
+				through(t, preVoteResponseToProto(in), &peerpb.RequestPreVoteResponse{}),
+			)
 			return in, out, err
 		},
 		"timeout-now request": func(rng *rand.Rand) (any, any, error) {
@@ -130,7 +132,7 @@ func TestCodecCarriesEveryField(t *testing.T) {
 			out, drop, err := timeoutNowRequestFromProto(through(
 				t,
 				timeoutNowRequestToProto(in, 1500*time.Millisecond),
-				&pb.TimeoutNowRequest{},
+				&peerpb.TimeoutNowRequest{},
 			))
 			if drop != 1500*time.Millisecond {
 				return nil, nil, fmt.Errorf("the time to drop it is %v", drop)
@@ -140,13 +142,17 @@ func TestCodecCarriesEveryField(t *testing.T) {
 		"timeout-now response": func(rng *rand.Rand) (any, any, error) {
 			in := &raft.TimeoutNowResponse{}
 			fillRandom(t, reflect.ValueOf(in).Elem(), rng)
-			out, err := timeoutNowResponseFromProto(through(t, timeoutNowResponseToProto(in), &pb.TimeoutNowResponse{}))
+			out, err := timeoutNowResponseFromProto(
+				through(t, timeoutNowResponseToProto(in), &peerpb.TimeoutNowResponse{}),
+			)
 			return in, out, err
 		},
 		"snapshot request": func(rng *rand.Rand) (any, any, error) {
 			in := &raft.InstallSnapshotRequest{}
 			fillRandom(t, reflect.ValueOf(in).Elem(), rng)
-			out, err := snapshotRequestFromProto(through(t, snapshotRequestToProto(in), &pb.InstallSnapshotHeader{}))
+			out, err := snapshotRequestFromProto(
+				through(t, snapshotRequestToProto(in), &peerpb.InstallSnapshotHeader{}),
+			)
 			return in, out, err
 		},
 		"snapshot response": func(rng *rand.Rand) (any, any, error) {
@@ -155,7 +161,7 @@ func TestCodecCarriesEveryField(t *testing.T) {
 			out, err := snapshotResponseFromProto(through(
 				t,
 				snapshotResponseToProto(in),
-				&pb.InstallSnapshotResponse{},
+				&peerpb.InstallSnapshotResponse{},
 			))
 			return in, out, err
 		},
@@ -203,16 +209,16 @@ func TestCodecRefusesUnknownAndMissing(t *testing.T) {
 	if _, err := appendRequestToProto(&raft.AppendEntriesRequest{Entries: []*raft.Log{nil}}); err == nil {
 		t.Error("a nil entry was sent")
 	}
-	for _, bad := range []pb.RaftLogType{0, 7, -1} {
-		if _, err := logFromProto(&pb.RaftLog{Type: bad}); err == nil {
+	for _, bad := range []peerpb.RaftLogType{0, 7, -1} {
+		if _, err := logFromProto(&peerpb.RaftLog{Type: bad}); err == nil {
 			t.Errorf("log type %d was accepted", bad)
 		}
 	}
 	errs := make(map[string]error)
 	_, errs["append request"] = appendRequestFromProto(nil)
 	_, errs["append response"] = appendResponseFromProto(nil)
-	_, errs["vote request"] = voteRequestFromProto(&pb.RequestVoteRequest{})
-	_, errs["vote response"] = voteResponseFromProto(&pb.RequestVoteResponse{})
+	_, errs["vote request"] = voteRequestFromProto(&peerpb.RequestVoteRequest{})
+	_, errs["vote response"] = voteResponseFromProto(&peerpb.RequestVoteResponse{})
 	_, errs["pre-vote request"] = preVoteRequestFromProto(nil)
 	_, errs["pre-vote response"] = preVoteResponseFromProto(nil)
 	_, _, errs["timeout-now request"] = timeoutNowRequestFromProto(nil)
@@ -224,7 +230,7 @@ func TestCodecRefusesUnknownAndMissing(t *testing.T) {
 			t.Errorf("%s without a header: %v", what, err)
 		}
 	}
-	if _, _, err := timeoutNowRequestFromProto(&pb.TimeoutNowRequest{Header: &pb.RaftHeader{}}); err == nil {
+	if _, _, err := timeoutNowRequestFromProto(&peerpb.TimeoutNowRequest{Header: &peerpb.RaftHeader{}}); err == nil {
 		t.Error("a timeout-now that is never late was accepted")
 	}
 	if err := checkConfiguration([]byte("no msgpack")); err == nil {
@@ -260,7 +266,7 @@ func FuzzDecodeAppendRequest(f *testing.F) {
 	}
 	seeds(f, m)
 	f.Fuzz(func(t *testing.T, b []byte) {
-		var m pb.AppendEntriesRequest
+		var m peerpb.AppendEntriesRequest
 		if proto.Unmarshal(b, &m) != nil {
 			return
 		}
@@ -290,7 +296,7 @@ func FuzzDecodeSnapshotHeader(f *testing.F) {
 		Size:            9,
 	}))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		var m pb.InstallSnapshotHeader
+		var m peerpb.InstallSnapshotHeader
 		if proto.Unmarshal(b, &m) != nil {
 			return
 		}
@@ -304,19 +310,19 @@ func FuzzDecodeSmallRequests(f *testing.F) {
 	seeds(f, voteRequestToProto(&raft.RequestVoteRequest{RPCHeader: header("n1"), Term: 2}))
 	seeds(f, timeoutNowRequestToProto(&raft.TimeoutNowRequest{RPCHeader: header("n1")}, time.Second))
 	f.Fuzz(func(_ *testing.T, b []byte) {
-		var vote pb.RequestVoteRequest
+		var vote peerpb.RequestVoteRequest
 		if proto.Unmarshal(b, &vote) == nil {
 			_, _ = voteRequestFromProto(&vote)
 		}
-		var pre pb.RequestPreVoteRequest
+		var pre peerpb.RequestPreVoteRequest
 		if proto.Unmarshal(b, &pre) == nil {
 			_, _ = preVoteRequestFromProto(&pre)
 		}
-		var timeout pb.TimeoutNowRequest
+		var timeout peerpb.TimeoutNowRequest
 		if proto.Unmarshal(b, &timeout) == nil {
 			_, _, _ = timeoutNowRequestFromProto(&timeout)
 		}
-		var resp pb.AppendEntriesResponse
+		var resp peerpb.AppendEntriesResponse
 		if proto.Unmarshal(b, &resp) == nil {
 			_, _ = appendResponseFromProto(&resp)
 		}

@@ -8,7 +8,7 @@ import (
 	"github.com/hashicorp/raft"
 	"google.golang.org/grpc"
 
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
 // The kinds of calls that a FaultHook is told. A call that is not of Raft has
@@ -41,19 +41,19 @@ type FaultHook interface {
 
 func kindOf(method string) string {
 	switch method {
-	case pb.RaftService_Heartbeat_FullMethodName:
+	case peerpb.RaftService_Heartbeat_FullMethodName:
 		return KindHeartbeat
-	case pb.RaftService_AppendEntries_FullMethodName:
+	case peerpb.RaftService_AppendEntries_FullMethodName:
 		return KindAppend
-	case pb.RaftService_AppendPipeline_FullMethodName:
+	case peerpb.RaftService_AppendPipeline_FullMethodName:
 		return KindPipeline
-	case pb.RaftService_RequestVote_FullMethodName:
+	case peerpb.RaftService_RequestVote_FullMethodName:
 		return KindVote
-	case pb.RaftService_RequestPreVote_FullMethodName:
+	case peerpb.RaftService_RequestPreVote_FullMethodName:
 		return KindPreVote
-	case pb.RaftService_TimeoutNow_FullMethodName:
+	case peerpb.RaftService_TimeoutNow_FullMethodName:
 		return KindTimeoutNow
-	case pb.RaftService_InstallSnapshot_FullMethodName:
+	case peerpb.RaftService_InstallSnapshot_FullMethodName:
 		return KindSnapshot
 	}
 	return method

@@ -9,7 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
 // What a peer sends is not trusted to be well formed: each function returns an
@@ -17,7 +17,7 @@ import (
 
 var errNoHeader = errors.New("the Raft header is missing")
 
-func headerFromProto(h *pb.RaftHeader) (raft.RPCHeader, error) {
+func headerFromProto(h *peerpb.RaftHeader) (raft.RPCHeader, error) {
 	if h == nil {
 		return raft.RPCHeader{}, errNoHeader
 	}
@@ -28,26 +28,26 @@ func headerFromProto(h *pb.RaftHeader) (raft.RPCHeader, error) {
 	}, nil
 }
 
-func logTypeFromProto(t pb.RaftLogType) (raft.LogType, error) {
+func logTypeFromProto(t peerpb.RaftLogType) (raft.LogType, error) {
 	switch t {
-	case pb.RaftLogType_RAFT_LOG_TYPE_COMMAND:
+	case peerpb.RaftLogType_RAFT_LOG_TYPE_COMMAND:
 		return raft.LogCommand, nil
-	case pb.RaftLogType_RAFT_LOG_TYPE_NOOP:
+	case peerpb.RaftLogType_RAFT_LOG_TYPE_NOOP:
 		return raft.LogNoop, nil
-	case pb.RaftLogType_RAFT_LOG_TYPE_ADD_PEER_DEPRECATED:
+	case peerpb.RaftLogType_RAFT_LOG_TYPE_ADD_PEER_DEPRECATED:
 		return raft.LogAddPeerDeprecated, nil
-	case pb.RaftLogType_RAFT_LOG_TYPE_REMOVE_PEER_DEPRECATED:
+	case peerpb.RaftLogType_RAFT_LOG_TYPE_REMOVE_PEER_DEPRECATED:
 		return raft.LogRemovePeerDeprecated, nil
-	case pb.RaftLogType_RAFT_LOG_TYPE_BARRIER:
+	case peerpb.RaftLogType_RAFT_LOG_TYPE_BARRIER:
 		return raft.LogBarrier, nil
-	case pb.RaftLogType_RAFT_LOG_TYPE_CONFIGURATION:
+	case peerpb.RaftLogType_RAFT_LOG_TYPE_CONFIGURATION:
 		return raft.LogConfiguration, nil
-	case pb.RaftLogType_RAFT_LOG_TYPE_UNSPECIFIED:
+	case peerpb.RaftLogType_RAFT_LOG_TYPE_UNSPECIFIED:
 	}
 	return 0, fmt.Errorf("log type %d is not known: upgrade this node", t)
 }
 
-func logFromProto(l *pb.RaftLog) (*raft.Log, error) {
+func logFromProto(l *peerpb.RaftLog) (*raft.Log, error) {
 	if l == nil {
 		return nil, errors.New("decode log entry: the entry is missing")
 	}
@@ -80,7 +80,7 @@ func checkConfiguration(data []byte) (err error) {
 	return nil
 }
 
-func appendRequestFromProto(r *pb.AppendEntriesRequest) (*raft.AppendEntriesRequest, error) {
+func appendRequestFromProto(r *peerpb.AppendEntriesRequest) (*raft.AppendEntriesRequest, error) {
 	header, err := headerFromProto(r.GetHeader())
 	if err != nil {
 		return nil, fmt.Errorf("decode append request: %w", err)
@@ -105,7 +105,7 @@ func appendRequestFromProto(r *pb.AppendEntriesRequest) (*raft.AppendEntriesRequ
 	return out, nil
 }
 
-func appendResponseFromProto(r *pb.AppendEntriesResponse) (*raft.AppendEntriesResponse, error) {
+func appendResponseFromProto(r *peerpb.AppendEntriesResponse) (*raft.AppendEntriesResponse, error) {
 	header, err := headerFromProto(r.GetHeader())
 	if err != nil {
 		return nil, fmt.Errorf("decode append response: %w", err)
@@ -119,7 +119,7 @@ func appendResponseFromProto(r *pb.AppendEntriesResponse) (*raft.AppendEntriesRe
 	}, nil
 }
 
-func voteRequestFromProto(r *pb.RequestVoteRequest) (*raft.RequestVoteRequest, error) {
+func voteRequestFromProto(r *peerpb.RequestVoteRequest) (*raft.RequestVoteRequest, error) {
 	header, err := headerFromProto(r.GetHeader())
 	if err != nil {
 		return nil, fmt.Errorf("decode vote request: %w", err)
@@ -134,7 +134,7 @@ func voteRequestFromProto(r *pb.RequestVoteRequest) (*raft.RequestVoteRequest, e
 	}, nil
 }
 
-func voteResponseFromProto(r *pb.RequestVoteResponse) (*raft.RequestVoteResponse, error) {
+func voteResponseFromProto(r *peerpb.RequestVoteResponse) (*raft.RequestVoteResponse, error) {
 	header, err := headerFromProto(r.GetHeader())
 	if err != nil {
 		return nil, fmt.Errorf("decode vote response: %w", err)
@@ -147,7 +147,7 @@ func voteResponseFromProto(r *pb.RequestVoteResponse) (*raft.RequestVoteResponse
 	}, nil
 }
 
-func preVoteRequestFromProto(r *pb.RequestPreVoteRequest) (*raft.RequestPreVoteRequest, error) {
+func preVoteRequestFromProto(r *peerpb.RequestPreVoteRequest) (*raft.RequestPreVoteRequest, error) {
 	header, err := headerFromProto(r.GetHeader())
 	if err != nil {
 		return nil, fmt.Errorf("decode pre-vote request: %w", err)
@@ -160,7 +160,7 @@ func preVoteRequestFromProto(r *pb.RequestPreVoteRequest) (*raft.RequestPreVoteR
 	}, nil
 }
 
-func preVoteResponseFromProto(r *pb.RequestPreVoteResponse) (*raft.RequestPreVoteResponse, error) {
+func preVoteResponseFromProto(r *peerpb.RequestPreVoteResponse) (*raft.RequestPreVoteResponse, error) {
 	header, err := headerFromProto(r.GetHeader())
 	if err != nil {
 		return nil, fmt.Errorf("decode pre-vote response: %w", err)
@@ -174,7 +174,7 @@ func preVoteResponseFromProto(r *pb.RequestPreVoteResponse) (*raft.RequestPreVot
 
 // timeoutNowRequestFromProto also returns how long after its arrival the
 // request may be acted on.
-func timeoutNowRequestFromProto(r *pb.TimeoutNowRequest) (*raft.TimeoutNowRequest, time.Duration, error) {
+func timeoutNowRequestFromProto(r *peerpb.TimeoutNowRequest) (*raft.TimeoutNowRequest, time.Duration, error) {
 	header, err := headerFromProto(r.GetHeader())
 	if err != nil {
 		return nil, 0, fmt.Errorf("decode timeout-now request: %w", err)
@@ -185,7 +185,7 @@ func timeoutNowRequestFromProto(r *pb.TimeoutNowRequest) (*raft.TimeoutNowReques
 	return &raft.TimeoutNowRequest{RPCHeader: header}, time.Duration(r.GetDropAfterMs()) * time.Millisecond, nil
 }
 
-func timeoutNowResponseFromProto(r *pb.TimeoutNowResponse) (*raft.TimeoutNowResponse, error) {
+func timeoutNowResponseFromProto(r *peerpb.TimeoutNowResponse) (*raft.TimeoutNowResponse, error) {
 	header, err := headerFromProto(r.GetHeader())
 	if err != nil {
 		return nil, fmt.Errorf("decode timeout-now response: %w", err)
@@ -193,7 +193,7 @@ func timeoutNowResponseFromProto(r *pb.TimeoutNowResponse) (*raft.TimeoutNowResp
 	return &raft.TimeoutNowResponse{RPCHeader: header}, nil
 }
 
-func snapshotRequestFromProto(r *pb.InstallSnapshotHeader) (*raft.InstallSnapshotRequest, error) {
+func snapshotRequestFromProto(r *peerpb.InstallSnapshotHeader) (*raft.InstallSnapshotRequest, error) {
 	header, err := headerFromProto(r.GetHeader())
 	if err != nil {
 		return nil, fmt.Errorf("decode snapshot header: %w", err)
@@ -215,7 +215,7 @@ func snapshotRequestFromProto(r *pb.InstallSnapshotHeader) (*raft.InstallSnapsho
 	}, nil
 }
 
-func snapshotResponseFromProto(r *pb.InstallSnapshotResponse) (*raft.InstallSnapshotResponse, error) {
+func snapshotResponseFromProto(r *peerpb.InstallSnapshotResponse) (*raft.InstallSnapshotResponse, error) {
 	header, err := headerFromProto(r.GetHeader())
 	if err != nil {
 		return nil, fmt.Errorf("decode snapshot response: %w", err)

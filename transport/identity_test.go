@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -141,13 +142,13 @@ func TestTwoNodesWithOneID(t *testing.T) {
 
 // peers answers Hello.
 type peers struct {
-	pb.UnimplementedPeerServiceServer
+	peerpb.UnimplementedPeerServiceServer
 	hello func(context.Context)
 }
 
-func (p *peers) Hello(ctx context.Context, _ *pb.HelloRequest) (*pb.HelloResponse, error) {
+func (p *peers) Hello(ctx context.Context, _ *peerpb.HelloRequest) (*peerpb.HelloResponse, error) {
 	p.hello(ctx)
-	return &pb.HelloResponse{}, nil
+	return &peerpb.HelloResponse{}, nil
 }
 
 func TestPeerCallsCarryIdentity(t *testing.T) {
@@ -160,15 +161,15 @@ func TestPeerCallsCarryIdentity(t *testing.T) {
 		in := metadata.NewIncomingContext(context.Background(), out)
 		_, err := check.UnaryServerInterceptor()(
 			in,
-			&pb.HelloRequest{},
+			&peerpb.HelloRequest{},
 			&grpc.UnaryServerInfo{FullMethod: method},
 			func(ctx context.Context, req any) (any, error) {
-				return srv.Hello(ctx, req.(*pb.HelloRequest))
+				return srv.Hello(ctx, req.(*peerpb.HelloRequest))
 			},
 		)
 		return err
 	}
-	hello := pb.PeerService_Hello_FullMethodName
+	hello := peerpb.PeerService_Hello_FullMethodName
 	err := call(Outgoing(context.Background(), "c1", "n1", "n2"), hello)
 	if err != nil || cluster != "c1" || from != "n1" || to != "n2" {
 		t.Errorf("%v: %q %q %q", err, cluster, from, to)

@@ -11,7 +11,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate/internal/base/clock"
-	"github.com/hastate/hastate/internal/base/timeralign"
 )
 
 // What a leader says while nothing happens.
@@ -124,7 +123,7 @@ func (l *pipeline) keep(args *raft.AppendEntriesRequest) {
 		}
 		// What was sent just now is as good as what would be due at the next instant.
 		sent := l.p.t.opts.Clock.Now().Sub(l.told.at)
-		timer := time.NewTimer(timeralign.After(max(l.p.t.opts.Quiet/4-sent, 0), l.p.t.opts.Quiet))
+		timer := time.NewTimer(clock.AfterAligned(max(l.p.t.opts.Quiet/4-sent, 0), l.p.t.opts.Quiet))
 		due, over := false, false
 		l.send.Unlock()
 		select {
@@ -179,7 +178,7 @@ func (t *Transport) AskNow() {
 // heartbeatIn is when to look whether a heartbeat is due that is not for left: at a common instant,
 // if one comes in time.
 func heartbeatIn(left, quiet time.Duration) time.Duration {
-	return min(timeralign.After(left, quiet), left+quiet*grace/8)
+	return min(clock.AfterAligned(left, quiet), left+quiet*grace/8)
 }
 
 // awaitDue waits until a heartbeat of a term to a peer is due. The error is why it never will be.

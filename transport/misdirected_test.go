@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/testutil/wait"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // The address of the peer stays the same, as a DNS name does, and leads to another node at first.
@@ -30,12 +30,12 @@ func TestMisdirected_ResolvesAgain(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			stream, err := pb.NewRaftServiceClient(conn).AppendPipeline(t.Context())
+			stream, err := peerpb.NewRaftServiceClient(conn).AppendPipeline(t.Context())
 			if err != nil {
 				return err
 			}
 			in, _ := appendRequestToProto(heartbeatOf("n1", 5))
-			_ = stream.Send(&pb.AppendPipelineRequest{Append: in}) // Recv has the error
+			_ = stream.Send(&peerpb.AppendPipelineRequest{Append: in}) // Recv has the error
 			_, err = stream.Recv()
 			return err
 		},

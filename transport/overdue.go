@@ -10,7 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
 // awaited watches over the wait for the answer to an append. If there is none after
@@ -70,7 +70,7 @@ func (p *peer) closeLifeless(ctx context.Context, args *raft.AppendEntriesReques
 	defer cancel()
 	conn := p.dialledNow(appendConn)
 	progressed := watchProgress(conn)
-	_, err = p.clients[appendConn].Heartbeat(call, &pb.HeartbeatRequest{Append: in})
+	_, err = p.clients[appendConn].Heartbeat(call, &peerpb.HeartbeatRequest{Append: in})
 	// Only what has no answer at all proves something: an error is one, or gRPC's, which
 	// then makes the connection anew by itself.
 	if err == nil || !errors.Is(call.Err(), context.DeadlineExceeded) || lead.Err() != nil {

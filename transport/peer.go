@@ -18,7 +18,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/hastate/hastate/internal/base/retry"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
 // The connections to a peer. gRPC puts all calls of a connection on one TCP
@@ -38,7 +38,7 @@ type peer struct {
 	t       *Transport
 	id      raft.ServerID
 	conns   [connCount]*grpc.ClientConn
-	clients [connCount]pb.RaftServiceClient
+	clients [connCount]peerpb.RaftServiceClient
 	ctx     context.Context // done when the peer is disconnected
 	cancel  context.CancelCauseFunc
 	// catchingUp is the term in which the peer is catching up (see Transport.CatchingUp), or 0.
@@ -72,7 +72,7 @@ func newPeer(t *Transport, id raft.ServerID) (*peer, error) {
 			return nil, err
 		}
 		p.conns[kind] = conn
-		p.clients[kind] = pb.NewRaftServiceClient(conn)
+		p.clients[kind] = peerpb.NewRaftServiceClient(conn)
 	}
 	return p, nil
 }

@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate/internal/base/clock"
-	"github.com/hastate/hastate/internal/base/iolock"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/base/tasks"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
 var (
@@ -72,13 +72,13 @@ func (t *Transport) AppendEntriesPipeline(id raft.ServerID, _ raft.ServerAddress
 // futures get to it, and the failure comes from the next AppendEntries.
 type pipeline struct {
 	p      *peer
-	stream grpc.BidiStreamingClient[pb.AppendPipelineRequest, pb.AppendPipelineResponse]
+	stream grpc.BidiStreamingClient[peerpb.AppendPipelineRequest, peerpb.AppendPipelineResponse]
 	ctx    context.Context
 	poison context.CancelCauseFunc // the first cause counts
 	end    func()
 
-	call      iolock.Mutex           // held by a call of Raft's, also while it is kept
-	send      iolock.Mutex           // held while a message is put in flight, to keep order; after call
+	call      tasks.IOMutex          // held by a call of Raft's, also while it is kept
+	send      tasks.IOMutex          // held while a message is put in flight, to keep order; after call
 	told      told                   // what the peer knows once it has answered; guarded by send
 	header    raft.RPCHeader         // of the last append; guarded by send
 	leader    []byte                 // the same
@@ -183,7 +183,7 @@ func (l *pipeline) put(f *future, part *raft.AppendEntriesRequest, last bool) er
 		sentAt: l.p.t.opts.Clock.Now(),
 		last:   last,
 	}
-	err = l.stream.Send(&pb.AppendPipelineRequest{Append: in})
+	err = l.stream.Send(&peerpb.AppendPipelineRequest{Append: in})
 	if errors.Is(err, io.EOF) {
 		// receive learns the reason, at once unless it waits for Raft.
 		late := time.NewTimer(time.Second)

@@ -17,8 +17,8 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/testutil/wait"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 func TestOptionsAreChecked(t *testing.T) {
@@ -169,7 +169,7 @@ func TestTimeoutNowIsDroppedWhenLate(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), long)
 	defer cancel()
-	_, err = pb.NewRaftServiceClient(conn).TimeoutNow(ctx, &pb.TimeoutNowRequest{
+	_, err = peerpb.NewRaftServiceClient(conn).TimeoutNow(ctx, &peerpb.TimeoutNowRequest{
 		Header:      headerToProto(header("n1")),
 		DropAfterMs: 30,
 	})
@@ -214,7 +214,7 @@ func TestBadRequestsAreRefused(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), long)
 	defer cancel()
-	_, err = pb.NewRaftServiceClient(conn).Heartbeat(ctx, &pb.HeartbeatRequest{})
+	_, err = peerpb.NewRaftServiceClient(conn).Heartbeat(ctx, &peerpb.HeartbeatRequest{})
 	if status.Code(err) != codes.InvalidArgument {
 		t.Errorf("a heartbeat without a header: %v", err)
 	}

@@ -13,13 +13,13 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
 // service is what peers call. Everything goes to the Raft node through Consumer,
 // one request at a time as it takes them, heartbeats too.
 type service struct {
-	pb.UnimplementedRaftServiceServer
+	peerpb.UnimplementedRaftServiceServer
 	t *Transport
 }
 
@@ -110,7 +110,7 @@ func checkAppend(r *raft.AppendEntriesRequest) error {
 }
 
 // appendRequest decodes and checks an append.
-func appendRequest(from raft.ServerID, in *pb.AppendEntriesRequest) (*raft.AppendEntriesRequest, error) {
+func appendRequest(from raft.ServerID, in *peerpb.AppendEntriesRequest) (*raft.AppendEntriesRequest, error) {
 	r, err := appendRequestFromProto(in)
 	if err != nil {
 		return nil, invalid(err)
@@ -121,7 +121,7 @@ func appendRequest(from raft.ServerID, in *pb.AppendEntriesRequest) (*raft.Appen
 	return r, checkAppend(r)
 }
 
-func (s *service) append(ctx context.Context, in *pb.AppendEntriesRequest) (*pb.AppendEntriesResponse, error) {
+func (s *service) append(ctx context.Context, in *peerpb.AppendEntriesRequest) (*peerpb.AppendEntriesResponse, error) {
 	from, err := s.t.admit(ctx, true)
 	if err != nil {
 		return nil, err
@@ -141,19 +141,22 @@ func (s *service) append(ctx context.Context, in *pb.AppendEntriesRequest) (*pb.
 	return appendResponseToProto(resp), nil
 }
 
-func (s *service) Heartbeat(ctx context.Context, in *pb.HeartbeatRequest) (*pb.HeartbeatResponse, error) {
+func (s *service) Heartbeat(ctx context.Context, in *peerpb.HeartbeatRequest) (*peerpb.HeartbeatResponse, error) {
 	out, err := s.append(ctx, in.GetAppend())
 	if err != nil {
 		return nil, err
 	}
-	return &pb.HeartbeatResponse{Append: out}, nil
+	return &peerpb.HeartbeatResponse{Append: out}, nil
 }
 
-func (s *service) AppendEntries(ctx context.Context, in *pb.AppendEntriesRequest) (*pb.AppendEntriesResponse, error) {
+func (s *service) AppendEntries(
+	ctx context.Context,
+	in *peerpb.AppendEntriesRequest,
+) (*peerpb.AppendEntriesResponse, error) {
 	return s.append(ctx, in)
 }
 
-func (s *service) RequestVote(ctx context.Context, in *pb.RequestVoteRequest) (*pb.RequestVoteResponse, error) {
+func (s *service) RequestVote(ctx context.Context, in *peerpb.RequestVoteRequest) (*peerpb.RequestVoteResponse, error) {
 	from, err := s.t.admit(ctx, false)
 	if err != nil {
 		return nil, err
@@ -174,8 +177,8 @@ func (s *service) RequestVote(ctx context.Context, in *pb.RequestVoteRequest) (*
 
 func (s *service) RequestPreVote(
 	ctx context.Context,
-	in *pb.RequestPreVoteRequest,
-) (*pb.RequestPreVoteResponse, error) {
+	in *peerpb.RequestPreVoteRequest,
+) (*peerpb.RequestPreVoteResponse, error) {
 	from, err := s.t.admit(ctx, false)
 	if err != nil {
 		return nil, err
@@ -197,7 +200,7 @@ func (s *service) RequestPreVote(
 	return preVoteResponseToProto(resp), nil
 }
 
-func (s *service) TimeoutNow(ctx context.Context, in *pb.TimeoutNowRequest) (*pb.TimeoutNowResponse, error) {
+func (s *service) TimeoutNow(ctx context.Context, in *peerpb.TimeoutNowRequest) (*peerpb.TimeoutNowResponse, error) {
 	arrived := time.Now()
 	from, err := s.t.admit(ctx, false)
 	if err != nil {

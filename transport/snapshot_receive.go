@@ -14,13 +14,13 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
 // InstallSnapshot hands a snapshot to the Raft node, which reads it in its main
 // loop.
 func (s *service) InstallSnapshot(
-	stream grpc.ClientStreamingServer[pb.InstallSnapshotRequest, pb.InstallSnapshotResponse],
+	stream grpc.ClientStreamingServer[peerpb.InstallSnapshotRequest, peerpb.InstallSnapshotResponse],
 ) error {
 	ctx := stream.Context()
 	from, err := s.t.admit(ctx, true)
@@ -95,12 +95,12 @@ func (t *Transport) whileInstalling(from raft.ServerID, r *raft.AppendEntriesReq
 
 // snapshotPart is a message of the stream, or why there are no more.
 type snapshotPart struct {
-	msg *pb.InstallSnapshotRequest
+	msg *peerpb.InstallSnapshotRequest
 	err error // io.EOF: the sender is done
 }
 
 func receiveSnapshot(
-	stream grpc.ClientStreamingServer[pb.InstallSnapshotRequest, pb.InstallSnapshotResponse],
+	stream grpc.ClientStreamingServer[peerpb.InstallSnapshotRequest, peerpb.InstallSnapshotResponse],
 	parts chan<- snapshotPart,
 ) {
 	for {
@@ -201,7 +201,7 @@ func (r *snapshotReader) chunk() ([]byte, error) {
 }
 
 // part waits for the next message. io.EOF: the sender is done.
-func (r *snapshotReader) part() (*pb.InstallSnapshotRequest, error) {
+func (r *snapshotReader) part() (*peerpb.InstallSnapshotRequest, error) {
 	begun := time.Now()
 	for wait := r.patience(begun); wait > 0; wait = r.patience(begun) {
 		select {

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate/internal/base/clock"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
 // InstallSnapshot implements raft.Transport. It has no total deadline: it may
@@ -80,7 +80,7 @@ func (t *Transport) CatchingUp() bool {
 	return false
 }
 
-type snapshotStream = grpc.ClientStreamingClient[pb.InstallSnapshotRequest, pb.InstallSnapshotResponse]
+type snapshotStream = grpc.ClientStreamingClient[peerpb.InstallSnapshotRequest, peerpb.InstallSnapshotResponse]
 
 type snapshotSender struct {
 	p      *peer
@@ -106,8 +106,8 @@ func (s *snapshotSender) open(
 	defer stop()
 	stream, err := s.p.clients[snapshotConn].InstallSnapshot(ctx)
 	if err == nil {
-		err = stream.Send(&pb.InstallSnapshotRequest{
-			Part: &pb.InstallSnapshotRequest_Header{Header: snapshotRequestToProto(args)},
+		err = stream.Send(&peerpb.InstallSnapshotRequest{
+			Part: &peerpb.InstallSnapshotRequest_Header{Header: snapshotRequestToProto(args)},
 		})
 	}
 	if err == nil || errors.Is(err, io.EOF) { // run learns why it has ended
@@ -155,11 +155,11 @@ func (s *snapshotSender) awaitPeer(ctx context.Context, args *raft.InstallSnapsh
 }
 
 // heartbeat asks for a sign of life over the connection for snapshots. errNoPeer: there is none.
-func (p *peer) heartbeat(ctx context.Context, in *pb.AppendEntriesRequest) error {
+func (p *peer) heartbeat(ctx context.Context, in *peerpb.AppendEntriesRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, p.t.opts.Heartbeat)
 	defer cancel()
 	sentAt := p.t.opts.Clock.Now()
-	_, err := p.clients[snapshotConn].Heartbeat(ctx, &pb.HeartbeatRequest{Append: in})
+	_, err := p.clients[snapshotConn].Heartbeat(ctx, &peerpb.HeartbeatRequest{Append: in})
 	settled := p.settle(ctx, "heartbeat", sentAt, err)
 	if noPeer(err) {
 		return fmt.Errorf("%w: %w", errNoPeer, settled)
@@ -197,7 +197,9 @@ func (s *snapshotSender) sendData(stream snapshotStream, data io.Reader) error {
 		if n > 0 {
 			total += int64(n)
 			stop := s.within(s.p.t.opts.SnapshotIdle, "send a chunk")
-			err := stream.Send(&pb.InstallSnapshotRequest{Part: &pb.InstallSnapshotRequest_Chunk{Chunk: buf[:n]}})
+			err := stream.Send(
+				&peerpb.InstallSnapshotRequest{Part: &peerpb.InstallSnapshotRequest_Chunk{Chunk: buf[:n]}},
+			)
 			stop()
 			if errors.Is(err, io.EOF) {
 				return errAnswered

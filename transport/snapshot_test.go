@@ -17,8 +17,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/testutil/wait"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 func snapshotOf(size int) *raft.InstallSnapshotRequest {
@@ -160,7 +160,7 @@ func TestSnapshotReaderRefuses(t *testing.T) {
 		"a clean end too early": {{msg: chunk("ab")}, end},
 		"too much":              {{msg: chunk("abcd")}, end},
 		"no data":               {{msg: chunk("abc")}, {msg: chunk("")}},
-		"a second header":       {{msg: &pb.InstallSnapshotRequest{Part: &pb.InstallSnapshotRequest_Header{}}}},
+		"a second header":       {{msg: &peerpb.InstallSnapshotRequest{Part: &peerpb.InstallSnapshotRequest_Header{}}}},
 		"a large part":          {{msg: chunk(strings.Repeat("x", MaxChunkBytes+1))}},
 		"a broken stream":       {{msg: chunk("abc")}, {err: errors.New("broken")}},
 	} {
@@ -238,8 +238,8 @@ func TestSnapshotWaitsForThePeer(t *testing.T) {
 	}
 }
 
-func chunk(s string) *pb.InstallSnapshotRequest {
-	return &pb.InstallSnapshotRequest{Part: &pb.InstallSnapshotRequest_Chunk{Chunk: []byte(s)}}
+func chunk(s string) *peerpb.InstallSnapshotRequest {
+	return &peerpb.InstallSnapshotRequest{Part: &peerpb.InstallSnapshotRequest_Chunk{Chunk: []byte(s)}}
 }
 
 // A snapshot that is not whole never looks whole to the receiver.
@@ -311,12 +311,12 @@ func TestSnapshotReaderHasAnIdleTimeout(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), long)
 	defer cancel()
-	stream, err := pb.NewRaftServiceClient(conn).InstallSnapshot(ctx)
+	stream, err := peerpb.NewRaftServiceClient(conn).InstallSnapshot(ctx)
 	if err != nil {
 		t.Fatal(err)
 	}
-	err = stream.Send(&pb.InstallSnapshotRequest{
-		Part: &pb.InstallSnapshotRequest_Header{Header: snapshotRequestToProto(snapshotOf(10))},
+	err = stream.Send(&peerpb.InstallSnapshotRequest{
+		Part: &peerpb.InstallSnapshotRequest_Header{Header: snapshotRequestToProto(snapshotOf(10))},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -332,7 +332,7 @@ func TestSnapshotReaderHasAnIdleTimeout(t *testing.T) {
 	case <-time.After(long):
 		t.Fatal("the receiver is frozen")
 	}
-	if err := stream.RecvMsg(&pb.InstallSnapshotResponse{}); err == nil || ctx.Err() != nil {
+	if err := stream.RecvMsg(&peerpb.InstallSnapshotResponse{}); err == nil || ctx.Err() != nil {
 		t.Errorf("the sender got %v", err)
 	}
 }

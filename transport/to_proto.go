@@ -8,27 +8,27 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
-func headerToProto(h raft.RPCHeader) *pb.RaftHeader {
-	return &pb.RaftHeader{ProtocolVersion: int64(h.ProtocolVersion), Id: h.ID, Addr: h.Addr}
+func headerToProto(h raft.RPCHeader) *peerpb.RaftHeader {
+	return &peerpb.RaftHeader{ProtocolVersion: int64(h.ProtocolVersion), Id: h.ID, Addr: h.Addr}
 }
 
-func logTypeToProto(t raft.LogType) (pb.RaftLogType, error) {
+func logTypeToProto(t raft.LogType) (peerpb.RaftLogType, error) {
 	switch t {
 	case raft.LogCommand:
-		return pb.RaftLogType_RAFT_LOG_TYPE_COMMAND, nil
+		return peerpb.RaftLogType_RAFT_LOG_TYPE_COMMAND, nil
 	case raft.LogNoop:
-		return pb.RaftLogType_RAFT_LOG_TYPE_NOOP, nil
+		return peerpb.RaftLogType_RAFT_LOG_TYPE_NOOP, nil
 	case raft.LogAddPeerDeprecated:
-		return pb.RaftLogType_RAFT_LOG_TYPE_ADD_PEER_DEPRECATED, nil
+		return peerpb.RaftLogType_RAFT_LOG_TYPE_ADD_PEER_DEPRECATED, nil
 	case raft.LogRemovePeerDeprecated:
-		return pb.RaftLogType_RAFT_LOG_TYPE_REMOVE_PEER_DEPRECATED, nil
+		return peerpb.RaftLogType_RAFT_LOG_TYPE_REMOVE_PEER_DEPRECATED, nil
 	case raft.LogBarrier:
-		return pb.RaftLogType_RAFT_LOG_TYPE_BARRIER, nil
+		return peerpb.RaftLogType_RAFT_LOG_TYPE_BARRIER, nil
 	case raft.LogConfiguration:
-		return pb.RaftLogType_RAFT_LOG_TYPE_CONFIGURATION, nil
+		return peerpb.RaftLogType_RAFT_LOG_TYPE_CONFIGURATION, nil
 	}
 	return 0, fmt.Errorf("log type %d is not known: this version cannot send it", t)
 }
@@ -43,7 +43,7 @@ func unixNanos(t time.Time) int64 {
 	return t.UnixNano()
 }
 
-func logToProto(l *raft.Log) (*pb.RaftLog, error) {
+func logToProto(l *raft.Log) (*peerpb.RaftLog, error) {
 	if l == nil {
 		return nil, fmt.Errorf("log entry is nil")
 	}
@@ -51,7 +51,7 @@ func logToProto(l *raft.Log) (*pb.RaftLog, error) {
 	if err != nil {
 		return nil, fmt.Errorf("encode log entry %d: %w", l.Index, err)
 	}
-	return &pb.RaftLog{
+	return &peerpb.RaftLog{
 		Index:            l.Index,
 		Term:             l.Term,
 		Type:             t,
@@ -61,8 +61,8 @@ func logToProto(l *raft.Log) (*pb.RaftLog, error) {
 	}, nil
 }
 
-func appendRequestToProto(r *raft.AppendEntriesRequest) (*pb.AppendEntriesRequest, error) {
-	out := &pb.AppendEntriesRequest{
+func appendRequestToProto(r *raft.AppendEntriesRequest) (*peerpb.AppendEntriesRequest, error) {
+	out := &peerpb.AppendEntriesRequest{
 		Header:            headerToProto(r.RPCHeader),
 		Term:              r.Term,
 		Leader:            r.Leader,
@@ -71,7 +71,7 @@ func appendRequestToProto(r *raft.AppendEntriesRequest) (*pb.AppendEntriesReques
 		LeaderCommitIndex: r.LeaderCommitIndex,
 	}
 	if len(r.Entries) > 0 {
-		out.Entries = make([]*pb.RaftLog, len(r.Entries))
+		out.Entries = make([]*peerpb.RaftLog, len(r.Entries))
 	}
 	for i, entry := range r.Entries {
 		l, err := logToProto(entry)
@@ -83,8 +83,8 @@ func appendRequestToProto(r *raft.AppendEntriesRequest) (*pb.AppendEntriesReques
 	return out, nil
 }
 
-func appendResponseToProto(r *raft.AppendEntriesResponse) *pb.AppendEntriesResponse {
-	return &pb.AppendEntriesResponse{
+func appendResponseToProto(r *raft.AppendEntriesResponse) *peerpb.AppendEntriesResponse {
+	return &peerpb.AppendEntriesResponse{
 		Header:         headerToProto(r.RPCHeader),
 		Term:           r.Term,
 		LastLog:        r.LastLog,
@@ -93,8 +93,8 @@ func appendResponseToProto(r *raft.AppendEntriesResponse) *pb.AppendEntriesRespo
 	}
 }
 
-func voteRequestToProto(r *raft.RequestVoteRequest) *pb.RequestVoteRequest {
-	return &pb.RequestVoteRequest{
+func voteRequestToProto(r *raft.RequestVoteRequest) *peerpb.RequestVoteRequest {
+	return &peerpb.RequestVoteRequest{
 		Header:             headerToProto(r.RPCHeader),
 		Term:               r.Term,
 		Candidate:          r.Candidate,
@@ -104,8 +104,8 @@ func voteRequestToProto(r *raft.RequestVoteRequest) *pb.RequestVoteRequest {
 	}
 }
 
-func voteResponseToProto(r *raft.RequestVoteResponse) *pb.RequestVoteResponse {
-	return &pb.RequestVoteResponse{
+func voteResponseToProto(r *raft.RequestVoteResponse) *peerpb.RequestVoteResponse {
+	return &peerpb.RequestVoteResponse{
 		Header:  headerToProto(r.RPCHeader),
 		Term:    r.Term,
 		Peers:   r.Peers,
@@ -113,8 +113,8 @@ func voteResponseToProto(r *raft.RequestVoteResponse) *pb.RequestVoteResponse {
 	}
 }
 
-func preVoteRequestToProto(r *raft.RequestPreVoteRequest) *pb.RequestPreVoteRequest {
-	return &pb.RequestPreVoteRequest{
+func preVoteRequestToProto(r *raft.RequestPreVoteRequest) *peerpb.RequestPreVoteRequest {
+	return &peerpb.RequestPreVoteRequest{
 		Header:       headerToProto(r.RPCHeader),
 		Term:         r.Term,
 		LastLogIndex: r.LastLogIndex,
@@ -122,27 +122,27 @@ func preVoteRequestToProto(r *raft.RequestPreVoteRequest) *pb.RequestPreVoteRequ
 	}
 }
 
-func preVoteResponseToProto(r *raft.RequestPreVoteResponse) *pb.RequestPreVoteResponse {
-	return &pb.RequestPreVoteResponse{
+func preVoteResponseToProto(r *raft.RequestPreVoteResponse) *peerpb.RequestPreVoteResponse {
+	return &peerpb.RequestPreVoteResponse{
 		Header:  headerToProto(r.RPCHeader),
 		Term:    r.Term,
 		Granted: r.Granted,
 	}
 }
 
-func timeoutNowRequestToProto(r *raft.TimeoutNowRequest, drop time.Duration) *pb.TimeoutNowRequest {
-	return &pb.TimeoutNowRequest{
+func timeoutNowRequestToProto(r *raft.TimeoutNowRequest, drop time.Duration) *peerpb.TimeoutNowRequest {
+	return &peerpb.TimeoutNowRequest{
 		Header:      headerToProto(r.RPCHeader),
 		DropAfterMs: uint32(max(1, drop.Milliseconds())),
 	}
 }
 
-func timeoutNowResponseToProto(r *raft.TimeoutNowResponse) *pb.TimeoutNowResponse {
-	return &pb.TimeoutNowResponse{Header: headerToProto(r.RPCHeader)}
+func timeoutNowResponseToProto(r *raft.TimeoutNowResponse) *peerpb.TimeoutNowResponse {
+	return &peerpb.TimeoutNowResponse{Header: headerToProto(r.RPCHeader)}
 }
 
-func snapshotRequestToProto(r *raft.InstallSnapshotRequest) *pb.InstallSnapshotHeader {
-	return &pb.InstallSnapshotHeader{
+func snapshotRequestToProto(r *raft.InstallSnapshotRequest) *peerpb.InstallSnapshotHeader {
+	return &peerpb.InstallSnapshotHeader{
 		Header:             headerToProto(r.RPCHeader),
 		SnapshotVersion:    int64(r.SnapshotVersion),
 		Term:               r.Term,
@@ -156,8 +156,8 @@ func snapshotRequestToProto(r *raft.InstallSnapshotRequest) *pb.InstallSnapshotH
 	}
 }
 
-func snapshotResponseToProto(r *raft.InstallSnapshotResponse) *pb.InstallSnapshotResponse {
-	return &pb.InstallSnapshotResponse{
+func snapshotResponseToProto(r *raft.InstallSnapshotResponse) *peerpb.InstallSnapshotResponse {
+	return &peerpb.InstallSnapshotResponse{
 		Header:  headerToProto(r.RPCHeader),
 		Term:    r.Term,
 		Success: r.Success,

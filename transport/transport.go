@@ -17,7 +17,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/clock"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
 var (
@@ -90,7 +90,7 @@ func New(opts Options) (*Transport, error) {
 // Register adds the service that peers call to a server. The server needs
 // ServerOptions.
 func (t *Transport) Register(s grpc.ServiceRegistrar) {
-	pb.RegisterRaftServiceServer(s, &service{t: t})
+	peerpb.RegisterRaftServiceServer(s, &service{t: t})
 }
 
 // Bind tells the transport the Raft node that uses it. Until then it takes each

@@ -11,7 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate/internal/base/clock"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
 // secondAfter: a question is asked again over another connection after this part of its
@@ -39,7 +39,7 @@ func askTwice[R raft.WithRPCHeader](
 	id raft.ServerID,
 	what string,
 	timeout time.Duration,
-	exchange func(context.Context, pb.RaftServiceClient) (R, error),
+	exchange func(context.Context, peerpb.RaftServiceClient) (R, error),
 ) (R, clock.Instant, error) {
 	var none R
 	p, err := t.peer(id)

@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/process/proc"
-	"github.com/hastate/hastate/testcluster/gguf"
+	"github.com/hastate/hastate/internal/base/proc"
+	"github.com/hastate/hastate/internal/testutil/gguf"
 )
 
 // haproxyDefaults has a buffer that holds a whole request, which retries need. Without http-no-delay,

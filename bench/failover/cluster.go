@@ -22,9 +22,9 @@ import (
 	"github.com/hastate/hastate/bench/system"
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/base/clock"
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/base/proc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/testcluster/chaos/record"
+	"github.com/hastate/hastate/internal/testutil/chaos/record"
 )
 
 const (

@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/base/proc"
 )
 
 // LoadVerb makes a process of this program one that only takes from others: the processor without an argument, the disk

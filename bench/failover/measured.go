@@ -15,7 +15,7 @@ import (
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/testcluster/chaos/model"
+	"github.com/hastate/hastate/internal/testutil/chaos/model"
 )
 
 const (

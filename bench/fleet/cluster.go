@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/bench/initdir"
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/base/proc"
 )
 
 const (

@@ -14,7 +14,7 @@ import (
 	"github.com/hastate/hastate/bench/initdir"
 	"github.com/hastate/hastate/bench/routers"
 	fake "github.com/hastate/hastate/examples/fakeengine/engine"
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/base/proc"
 )
 
 // The gates of a cluster with the settings of hactl init: beside the engine, on the witness, and beside the client.

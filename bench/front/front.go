@@ -20,7 +20,7 @@ import (
 
 	"github.com/hastate/hastate/bench/routers"
 	"github.com/hastate/hastate/bench/system"
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/base/proc"
 )
 
 const (

@@ -15,7 +15,7 @@ import (
 	"slices"
 
 	"github.com/hastate/hastate/bench/initdir"
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/base/proc"
 )
 
 // The fronts for a server that is not an LLM. Each has two hops, with TLS between them.

@@ -23,7 +23,7 @@ import (
 
 	"github.com/hastate/hastate/bench/initdir"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/base/proc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

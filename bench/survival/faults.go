@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/testcluster/chaos/control"
+	"github.com/hastate/hastate/internal/testutil/chaos/control"
 )
 
 const (

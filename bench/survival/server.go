@@ -21,7 +21,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/base/proc"
 )
 
 // ServerVerb makes the benchmark's program call Serve.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/hastate/hastate/bench/initdir"
 	"github.com/hastate/hastate/bench/routers"
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/base/proc"
 )
 
 // setup is one way to deploy a model.

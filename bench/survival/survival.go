@@ -19,7 +19,7 @@ import (
 
 	"github.com/hastate/hastate/bench/failover"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/testcluster/gguf"
+	"github.com/hastate/hastate/internal/testutil/gguf"
 )
 
 const (

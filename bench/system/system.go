@@ -15,7 +15,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/base/proc"
 )
 
 const (

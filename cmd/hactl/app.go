@@ -29,7 +29,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/base/input"
-	"github.com/hastate/hastate/internal/cluster/apply"
+	"github.com/hastate/hastate/internal/fleet/apply"
 )
 
 const (

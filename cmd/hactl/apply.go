@@ -12,8 +12,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/hastate/hastate/internal/cluster/apply"
-	"github.com/hastate/hastate/internal/cluster/provision"
+	"github.com/hastate/hastate/internal/fleet/apply"
+	"github.com/hastate/hastate/internal/fleet/provision"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

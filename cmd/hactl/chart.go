@@ -13,8 +13,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/internal/cluster/podupdate"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/fleet/podupdate"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -108,7 +108,7 @@ func (c chartCluster) Status(ctx context.Context) (status *pb.StatusResponse, er
 }
 
 func (c chartCluster) Switchover(ctx context.Context, group string) error {
-	return c.with(ctx, instance.DefaultLoadTimeout+2*time.Minute, func(ctx context.Context, conn *client.Client) error {
+	return c.with(ctx, adapter.DefaultLoadTimeout+2*time.Minute, func(ctx context.Context, conn *client.Client) error {
 		_, err := callOn(
 			ctx,
 			conn,

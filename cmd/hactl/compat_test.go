@@ -11,8 +11,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hastate/hastate/instance/preset"
-	"github.com/hastate/hastate/internal/cluster/apply"
+	"github.com/hastate/hastate/internal/engine/preset"
+	"github.com/hastate/hastate/internal/fleet/apply"
 	"github.com/hastate/hastate/internal/testutil/compat"
 )
 

@@ -14,7 +14,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/internal/cluster/apply"
+	"github.com/hastate/hastate/internal/fleet/apply"
 	"github.com/hastate/hastate/internal/security/auth"
 )
 

@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/hastate/hastate/internal/cluster/apply"
+	"github.com/hastate/hastate/internal/fleet/apply"
 )
 
 const fleetDirUsage = "`directory` with fleet.yaml (default: that of the context)"

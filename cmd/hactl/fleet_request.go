@@ -3,7 +3,7 @@
 package main
 
 import (
-	"github.com/hastate/hastate/internal/cluster/provision"
+	"github.com/hastate/hastate/internal/fleet/provision"
 	nodeconfig "github.com/hastate/hastate/internal/hanode/config"
 )
 

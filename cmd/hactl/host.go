@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/hastate/hastate/internal/cluster/apply"
+	"github.com/hastate/hastate/internal/fleet/apply"
 )
 
 func (a *app) hostCmd() *cobra.Command {

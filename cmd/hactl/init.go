@@ -12,10 +12,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/backup/backupstore"
 	"github.com/hastate/hastate/internal/base/input"
-	"github.com/hastate/hastate/internal/cluster/provision"
+	"github.com/hastate/hastate/internal/engine/preset"
+	"github.com/hastate/hastate/internal/fleet/provision"
 )
 
 func checkBackupStore(location, endpoint, credentials string) error {

@@ -13,7 +13,7 @@ import (
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/base/input"
-	"github.com/hastate/hastate/internal/base/modelfile"
+	"github.com/hastate/hastate/internal/engine/weights"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -128,7 +128,7 @@ func (a *app) modelRegisterCmd() *cobra.Command {
 				return usagef("%q is not NAME:VERSION", args[0])
 			}
 			if file != "" {
-				digest, size, err := modelfile.Digest(cmd.Context(), file)
+				digest, size, err := weights.Digest(cmd.Context(), file)
 				if err != nil {
 					return fmt.Errorf("compute the digest: %w", err)
 				}

@@ -10,9 +10,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/base/input"
-	"github.com/hastate/hastate/internal/servers"
+	"github.com/hastate/hastate/internal/engine/kinds"
+	"github.com/hastate/hastate/internal/engine/preset"
 )
 
 func (a *app) presetCmd() *cobra.Command {
@@ -134,7 +134,7 @@ Without --preset, the preset is detected. It ends with the server's lines for fl
 			ctx, cancel := a.within(cmd, preset.DefaultTimeout)
 			defer cancel()
 			name = input.Keyword(name, preset.Names()...)
-			cfg.Target = servers.Target(name, args[0])
+			cfg.Target = kinds.Target(name, args[0])
 			out := examined{Preset: name, Target: cfg.Target}
 			if name == "" {
 				found, evidence, err := preset.Recognise(ctx, cfg)

@@ -15,8 +15,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hastate/hastate/instance/preset"
-	"github.com/hastate/hastate/internal/servers"
+	"github.com/hastate/hastate/internal/engine/kinds"
+	"github.com/hastate/hastate/internal/engine/preset"
 )
 
 const (
@@ -60,7 +60,7 @@ const statelessComment = " # requests that may run twice; others go under paths"
 
 // exampleCommand returns a command with the placeholder that init needs for a preset, if any.
 func exampleCommand(presetName string) string {
-	facts := servers.Of(presetName).Init
+	facts := kinds.Of(presetName).Init
 	initSetsPort := len(facts.Launchers) > 0 || facts.AddressVariable != "" || facts.Ports.HTTP != ""
 	if initSetsPort {
 		return "COMMAND"

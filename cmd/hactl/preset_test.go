@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/internal/engine/preset"
 )
 
 // hactl runs a command line in this process.

@@ -20,7 +20,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/internal/base/neterr"
+	"github.com/hastate/hastate/internal/base/sockets"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -177,11 +177,11 @@ func (a *app) planRecovery(cmd *cobra.Command) (plan *pb.RecoveryPlan, endpoint 
 		return nil, "", adviceError{errors.Join(errs...), "give the address of a surviving node with --endpoints"}
 	}
 	for _, m := range plan.GetLost() {
-		if i := slices.Index(a.endpoints, m.GetAddress()); i >= 0 && neterr.RejectedHandshake(errs[i]) != "" {
+		if i := slices.Index(a.endpoints, m.GetAddress()); i >= 0 && sockets.RejectedHandshake(errs[i]) != "" {
 			plan.Refusal = cmp.Or(
 				plan.GetRefusal(),
 				fmt.Sprintf("node %s is running, since it answers a TLS handshake (%s): fix it or stop it",
-					m.GetNodeId(), neterr.RejectedHandshake(errs[i])),
+					m.GetNodeId(), sockets.RejectedHandshake(errs[i])),
 			)
 		}
 	}

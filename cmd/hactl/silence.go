@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/base/neterr"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/sockets"
 )
@@ -182,7 +181,7 @@ func (a *app) nobodyThere(ctx context.Context) error {
 		switch isWeb, err := speaksHTTP(ctx, e); {
 		case isWeb:
 			web = append(web, e)
-		case !neterr.Refused(err):
+		case !sockets.Refused(err):
 			if secure = checkTLS(ctx, e, a.secure); secure == nil {
 				return nil
 			}

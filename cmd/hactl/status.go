@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/observe/describe"
+	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -13,8 +13,8 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/observe/describe"
+	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

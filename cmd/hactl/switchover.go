@@ -15,8 +15,8 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -132,7 +132,7 @@ func (a *app) switchover(cmd *cobra.Command, req *pb.SwitchoverRequest, at strin
 	var resp *pb.SwitchoverResponse
 	err = a.with(
 		cmd,
-		wait+hastate.MaxDrainMillis*time.Millisecond+instance.DefaultLoadTimeout+moveTimeout,
+		wait+hastate.MaxDrainMillis*time.Millisecond+adapter.DefaultLoadTimeout+moveTimeout,
 		func(ctx context.Context, c *client.Client) error {
 			group, err := groupNow(ctx, c, req.GetGroup(), readLevel(at == ""))
 			if at != "" && errors.Is(err, hastate.ErrNotFound) {
@@ -219,8 +219,8 @@ func drainOf(g *pb.GetGroupResponse) time.Duration {
 // wakeTime is added to the default timeout of a command that may wake a sleeping or cold standby.
 func wakeTime(instances []*pb.Instance, group string) time.Duration {
 	for _, in := range instances {
-		if in.GetGroup() == group && instance.Suspended(in) != "" {
-			return instance.DefaultLoadTimeout
+		if in.GetGroup() == group && adapter.Suspended(in) != "" {
+			return adapter.DefaultLoadTimeout
 		}
 	}
 	return 0

@@ -15,8 +15,8 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/hastate/hastate/internal/base/input"
-	"github.com/hastate/hastate/internal/cluster/provision"
-	"github.com/hastate/hastate/internal/cluster/revision"
+	"github.com/hastate/hastate/internal/fleet/provision"
+	"github.com/hastate/hastate/internal/status/revision"
 )
 
 // hostConfigDir has the files of this machine's own node. Tests replace it.

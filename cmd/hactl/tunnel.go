@@ -8,7 +8,7 @@ import (
 	"sync"
 
 	"github.com/hastate/hastate/internal/base/input"
-	"github.com/hastate/hastate/internal/cluster/apply"
+	"github.com/hastate/hastate/internal/fleet/apply"
 )
 
 // dialNearFleet returns a dialer for one address. If this machine does not reach that, it goes

@@ -11,8 +11,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/hastate/hastate/internal/cluster/localfleet"
-	"github.com/hastate/hastate/internal/cluster/provision"
+	"github.com/hastate/hastate/internal/fleet/localfleet"
+	"github.com/hastate/hastate/internal/fleet/provision"
 )
 
 func (a *app) upCmd() *cobra.Command {

@@ -8,8 +8,8 @@ import (
 	"io"
 	"os"
 
+	"github.com/hastate/hastate/internal/testutil/chaos/inject"
 	"github.com/hastate/hastate/node"
-	"github.com/hastate/hastate/testcluster/chaos/inject"
 )
 
 // buildNote is printed with the version.

@@ -22,15 +22,13 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/internal/base/asyncwriter"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/engine/child"
+	"github.com/hastate/hastate/internal/engine/container"
+	"github.com/hastate/hastate/internal/engine/kinds"
 	"github.com/hastate/hastate/internal/hanode/config"
+	"github.com/hastate/hastate/internal/hanode/console"
 	"github.com/hastate/hastate/internal/hanode/reloader"
-	"github.com/hastate/hastate/internal/process/child"
-	"github.com/hastate/hastate/internal/process/container"
-	"github.com/hastate/hastate/internal/process/ranklink"
-	"github.com/hastate/hastate/internal/process/startcheck"
-	"github.com/hastate/hastate/internal/servers"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -54,12 +52,12 @@ type server struct {
 	group string
 	log   *slog.Logger
 	// output passes on what it prints, to file if that is set.
-	output *asyncwriter.Writer
+	output *console.AsyncWriter
 	file   io.Closer
 	// gateFenced is set if it can keep running through a reload.
 	gateFenced bool
 	// check is nil if it has none.
-	check *startcheck.Check
+	check *child.StartCheck
 	// vacateTimeout is how long a worker's stop waits for the head to move its requests.
 	vacateTimeout time.Duration
 }
@@ -90,12 +88,12 @@ func newServer(o config.Options, cfg *node.Config) (*server, error) {
 	}
 	in := &cfg.Instances[0]
 	if len(c.SpareGPUs) > 0 {
-		in.Attach.Standby = cmp.Or(in.Attach.Standby, instance.StandbyCold)
+		in.Attach.Standby = cmp.Or(in.Attach.Standby, adapter.StandbyCold)
 	}
 	version := in.Version
 	if child.TakesModel(c.Command) {
 		switch {
-		case in.Attach.Kind == instance.KindGRPC:
+		case in.Attach.Kind == adapter.KindGRPC:
 			return nil, fmt.Errorf(
 				"the command has one of %s, and a server of kind grpc is told which model to load: leave them out",
 				strings.Join(child.Placeholders, ", "),
@@ -110,8 +108,8 @@ func newServer(o config.Options, cfg *node.Config) (*server, error) {
 	s, err := openServer(o, cfg.Logger, child.Config{
 		Model:      version,
 		Once:       c.Restart == config.RestartNever,
-		Cold:       in.Attach.Standby == instance.StandbyCold,
-		HidesSleep: servers.Of(in.Attach.Kind).HidesSleep,
+		Cold:       in.Attach.Standby == adapter.StandbyCold,
+		HidesSleep: kinds.Of(in.Attach.Kind).HidesSleep,
 	})
 	if err != nil {
 		return nil, err
@@ -122,7 +120,7 @@ func newServer(o config.Options, cfg *node.Config) (*server, error) {
 	in.Metrics = s.Metrics(s.group)
 	// The gate of a node that hangs forwards nothing, so the keeper need not kill a server that it
 	// fences.
-	s.gateFenced = cfg.FenceOf(*in) == instance.FenceGate
+	s.gateFenced = cfg.FenceOf(*in) == adapter.FenceGate
 	if !s.gateFenced {
 		in.OnLease = s.tellKeeper
 	}
@@ -157,7 +155,7 @@ func openServer(o config.Options, log *slog.Logger, cfg child.Config) (*server, 
 	if err != nil {
 		return nil, fmt.Errorf("resolve the data directory: %w", err)
 	}
-	s := &server{log: log, check: startcheck.New(o.CheckCommand(), o.DataDir, log)}
+	s := &server{log: log, check: child.NewStartCheck(o.CheckCommand(), o.DataDir, log)}
 	to := io.Writer(os.Stderr)
 	prefix := filepath.Base(c.Command[0]) + ": "
 	if c.Log != "" {
@@ -169,7 +167,7 @@ func openServer(o config.Options, log *slog.Logger, cfg child.Config) (*server, 
 		prefix = ""
 		s.file = file
 	}
-	s.output = asyncwriter.New(to, outputMemory)
+	s.output = console.NewAsyncWriter(to, outputMemory)
 
 	cfg.Command = c.Command
 	cfg.Mark = o.NodeID + " " + mark
@@ -202,7 +200,7 @@ func (s *server) checkContainer(command []string, kind string) error {
 		}
 		return nil
 	}
-	facts := servers.Of(kind).Init
+	facts := kinds.Of(kind).Init
 	if warning := run.CacheWarning(facts.CacheDir, facts.CacheVariable, os.Getenv(facts.CacheVariable)); warning != "" {
 		s.log.Warn(warning)
 	}
@@ -280,7 +278,7 @@ func serve(ctx context.Context, n *node.Node, s *server, r *reloader.Reloader) e
 		last = s.Run(life)
 		cancel(node.ErrServerEnded)
 	})
-	running, stopNode := context.WithCancelCause(ranklink.With(context.WithoutCancel(ctx), s.Child))
+	running, stopNode := context.WithCancelCause(adapter.WithRank(context.WithoutCancel(ctx), s.Child))
 	defer stopNode(nil)
 	tasks.Go(func() {
 		for {

@@ -12,8 +12,8 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/hastate/hastate/internal/demo"
 	"github.com/hastate/hastate/internal/hanode/config"
+	"github.com/hastate/hastate/internal/hanode/demo"
 	"github.com/hastate/hastate/internal/testutil/compat"
 )
 

@@ -14,10 +14,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/examples/textserver/textserver"
 	"github.com/hastate/hastate/internal/base/fsutil"
 	"github.com/hastate/hastate/internal/base/input"
-	"github.com/hastate/hastate/internal/demo"
+	"github.com/hastate/hastate/internal/hanode/demo"
+	"github.com/hastate/hastate/internal/hanode/demo/textserver"
 )
 
 func newDemoCommand() *cobra.Command {

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/hanode/config"
 )
 
@@ -103,7 +103,7 @@ func TestGateOptions_FallbackLimitsAndProtection(t *testing.T) {
 		if err != nil || c.Validate() != nil {
 			t.Fatal(err, c.Validate())
 		}
-		r := append(c.Routes, gate.Route{Fallback: c.Fallback, Clients: c.Clients, Protect: c.Protect})[0]
+		r := append(c.Routes, proxy.Route{Fallback: c.Fallback, Clients: c.Clients, Protect: c.Protect})[0]
 		got := fmt.Sprintln(
 			r.Fallback.Targets,
 			r.Fallback.Model,

@@ -14,10 +14,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hastate/hastate/internal/cluster/provision"
+	"github.com/hastate/hastate/internal/engine/kinds"
+	"github.com/hastate/hastate/internal/fleet/install"
+	"github.com/hastate/hastate/internal/fleet/provision"
 	"github.com/hastate/hastate/internal/hanode/config"
-	"github.com/hastate/hastate/internal/hanode/install"
-	"github.com/hastate/hastate/internal/servers"
 	"github.com/hastate/hastate/internal/testutil/memdir"
 )
 
@@ -99,7 +99,7 @@ func TestInit_WhateverItWritesIsAccepted(t *testing.T) {
 				"keys: {a.b: client-key-x, owner: 0123456789abcdef+/=}",
 				"allow_paths: "+one("/x/*/y", "GET:/ui/**", "/a/../b", "/a*")) + "models:\n"
 		for _, group := range [][]string{{"default"}, {"Chat_1.5"}, {"default", "true"}, {"e", "f"}}[r.IntN(4)] {
-			text += "  " + group + ":\n    preset: " + one(servers.InferenceNames()...) + "    " + one(
+			text += "  " + group + ":\n    preset: " + one(kinds.InferenceNames()...) + "    " + one(
 				"command: vllm serve /m", "command: llama-server -a 'x,y'", "command: A=1 ollama serve",
 				"command: server --port={port} --host localhost {version}",
 				"command: docker run -v /a:/b vllm/vllm-openai",

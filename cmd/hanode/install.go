@@ -12,8 +12,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/hastate/hastate/internal/fleet/install"
 	"github.com/hastate/hastate/internal/hanode/config"
-	"github.com/hastate/hastate/internal/hanode/install"
 )
 
 func newInstallCommand() *cobra.Command {

@@ -11,11 +11,11 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/instance/preset"
-	"github.com/hastate/hastate/internal/cluster/provision"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/engine/preset"
+	"github.com/hastate/hastate/internal/fleet/install"
+	"github.com/hastate/hastate/internal/fleet/provision"
 	"github.com/hastate/hastate/internal/hanode/config"
-	"github.com/hastate/hastate/internal/hanode/install"
 )
 
 func provisioned(t *testing.T, s provision.Settings, hosts ...string) *provision.Plan {
@@ -42,7 +42,7 @@ func TestInitConfig_IsValid(t *testing.T) {
 		"2026-01-01",
 	}
 	for i, name := range slices.DeleteFunc(preset.Names(), func(name string) bool {
-		return !instance.IsInferencePreset(name)
+		return !adapter.IsInferencePreset(name)
 	}) {
 		s := provision.Settings{
 			Preset:   name,

@@ -19,12 +19,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/base/asyncwriter"
 	"github.com/hastate/hastate/internal/base/build"
-	"github.com/hastate/hastate/internal/hanode/exit"
+	"github.com/hastate/hastate/internal/engine/child"
+	"github.com/hastate/hastate/internal/hanode/console"
 	"github.com/hastate/hastate/internal/hanode/reloader"
-	"github.com/hastate/hastate/internal/process/child"
-	"github.com/hastate/hastate/internal/process/reaper"
+	"github.com/hastate/hastate/internal/reload"
 )
 
 // Exit codes.
@@ -46,15 +45,15 @@ func main() {
 		os.Exit(code)
 	}
 	if os.Getpid() == 1 && slices.Contains(os.Args[1:], "run") {
-		code, err := reaper.RunAsInit(os.Args)
+		code, err := reload.RunAsInit(os.Args)
 		if err != nil {
-			exit.Print(os.Stderr, err)
+			console.PrintError(os.Stderr, err)
 		}
 		os.Exit(code)
 	}
 	paceCollector()
 	limitMemory()
-	stderr := asyncwriter.New(os.Stderr, logMemory)
+	stderr := console.NewAsyncWriter(os.Stderr, logMemory)
 	code := run(os.Args[1:], os.Stdout, stderr)
 	stderr.Close(logPatience)
 	os.Exit(code)
@@ -77,7 +76,7 @@ func run(args []string, stdout, stderr io.Writer) int {
 	context.AfterFunc(ctx, stop) // the next signal has its default effect
 	r, args, err := reloader.New(args)
 	if err != nil {
-		exit.Print(stderr, err)
+		console.PrintError(stderr, err)
 		return exitUsage
 	}
 	root := newRoot()
@@ -88,7 +87,7 @@ func run(args []string, stdout, stderr io.Writer) int {
 	if err != nil {
 		r.Report(hastate.Reason(err))
 	}
-	var exited exit.Error
+	var exited console.ExitError
 	var usage usageError
 	var ended *child.EndedError
 	switch {
@@ -99,14 +98,14 @@ func run(args []string, stdout, stderr io.Writer) int {
 	case r.CheckOnly(): // the previous process logs the error
 		return exitUsage
 	case errors.As(err, &usage):
-		exit.Print(stderr, err)
+		console.PrintError(stderr, err)
 		fmt.Fprintf(stderr, "See '%s --help'.\n", cmd.CommandPath())
 		return exitUsage
 	case errors.As(err, &ended):
-		exit.Print(stderr, err)
+		console.PrintError(stderr, err)
 		return ended.Code
 	default:
-		exit.Print(stderr, err)
+		console.PrintError(stderr, err)
 		return exitFailed
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"testing"
 
 	"github.com/hastate/hastate/internal/hanode/config"
-	"github.com/hastate/hastate/internal/hanode/exit"
+	"github.com/hastate/hastate/internal/hanode/console"
 )
 
 // hanode runs the program without the process around it.
@@ -109,7 +109,7 @@ func TestRun_TargetWithoutURL(t *testing.T) {
 // Several mistakes are several lines.
 func TestComplain(t *testing.T) {
 	var out bytes.Buffer
-	exit.Print(&out, errors.Join(errors.New("a"), errors.New("b")))
+	console.PrintError(&out, errors.Join(errors.New("a"), errors.New("b")))
 	if out.String() != "hanode: a\nhanode: b\n" {
 		t.Errorf("%q", out.String())
 	}
@@ -178,7 +178,7 @@ func TestRun_Hangup(t *testing.T) {
 func TestComplain_Once(t *testing.T) {
 	var said bytes.Buffer
 	full := errors.New("no space left on device")
-	exit.Print(&said, errors.Join(full, full, errors.New("unlock the folder")))
+	console.PrintError(&said, errors.Join(full, full, errors.New("unlock the folder")))
 	if want := "hanode: no space left on device\nhanode: unlock the folder\n"; said.String() != want {
 		t.Errorf("it says %q, want %q", said.String(), want)
 	}

@@ -16,9 +16,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/hastate/hastate/internal/base/priority"
 	"github.com/hastate/hastate/internal/hanode/config"
 	"github.com/hastate/hastate/internal/hanode/reloader"
-	"github.com/hastate/hastate/internal/process/priority"
 	"github.com/hastate/hastate/node"
 )
 

@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/engine/child"
 	"github.com/hastate/hastate/internal/hanode/config"
 	"github.com/hastate/hastate/internal/hanode/reloader"
-	"github.com/hastate/hastate/internal/process/child"
 )
 
 func TestUnits_ReloadAndOutlastTheLongestStop(t *testing.T) {

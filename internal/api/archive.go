@@ -16,8 +16,8 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/api/rpc"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/primary/rollout"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/rollout"
 )
 
 const (

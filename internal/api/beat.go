@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hastate/hastate/internal/api/grpccodec"
+	"github.com/hastate/hastate/internal/api/rpc"
 )
 
 // maxBeats bounds how many different heartbeats are kept to be shared.
@@ -34,11 +34,11 @@ type beatName struct {
 
 type beat struct {
 	made    time.Time
-	message grpccodec.Message
+	message rpc.SharedMessage
 }
 
 // get returns the heartbeat of a name.
-func (b *beats) get(name beatName, encode func() (grpccodec.Message, error)) (grpccodec.Message, error) {
+func (b *beats) get(name beatName, encode func() (rpc.SharedMessage, error)) (rpc.SharedMessage, error) {
 	now := time.Now()
 	b.mu.Lock()
 	kept, there := b.kept[name]

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/primary/eligibility"
+	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

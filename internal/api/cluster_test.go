@@ -21,7 +21,8 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/api/rpc"
-	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/status/problem"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -335,7 +336,7 @@ func TestPeer_JoinWithoutData(t *testing.T) {
 		}
 	})
 	for id, want := range map[string]bool{"n2": true, "n4": false} {
-		_, err := pb.NewPeerServiceClient(r.conn).Join(t.Context(), &pb.JoinRequest{
+		_, err := peerpb.NewPeerServiceClient(r.conn).Join(t.Context(), &peerpb.JoinRequest{
 			NodeId:  id,
 			Address: "h:1",
 			Empty:   true,
@@ -349,40 +350,40 @@ func TestPeer_JoinWithoutData(t *testing.T) {
 
 func TestPeer(t *testing.T) {
 	r := newRig(t, "n1")
-	c := pb.NewPeerServiceClient(r.conn)
+	c := peerpb.NewPeerServiceClient(r.conn)
 	r.lock(func() { r.holders = map[string]Holder{"here": &fakeHolder{}} })
-	if res, err := c.Canvass(t.Context(), &pb.CanvassRequest{Group: "here"}); err != nil || !res.GetPresent() {
+	if res, err := c.Canvass(t.Context(), &peerpb.CanvassRequest{Group: "here"}); err != nil || !res.GetPresent() {
 		t.Fatalf("%v, %v", res, err)
 	}
-	if res, err := c.Canvass(t.Context(), &pb.CanvassRequest{Group: "x"}); err != nil || res.GetPresent() {
+	if res, err := c.Canvass(t.Context(), &peerpb.CanvassRequest{Group: "x"}); err != nil || res.GetPresent() {
 		t.Fatalf("%v, %v", res, err)
 	}
-	if res, err := c.Nominate(t.Context(), &pb.NominateRequest{Group: "x"}); err != nil ||
+	if res, err := c.Nominate(t.Context(), &peerpb.NominateRequest{Group: "x"}); err != nil ||
 		res.GetConsent() ||
 		res.GetReason() == "" {
 		t.Fatalf("%v, %v", res, err)
 	}
 	// A group that is not here was not fenced here.
-	if res, err := c.Fence(t.Context(), &pb.FenceRequest{Group: "x", Epoch: 5}); err != nil || res.GetFenced() {
+	if res, err := c.Fence(t.Context(), &peerpb.FenceRequest{Group: "x", Epoch: 5}); err != nil || res.GetFenced() {
 		t.Fatalf("%v, %v", res, err)
 	}
-	if res, err := c.Fence(t.Context(), &pb.FenceRequest{Group: "here", Epoch: 5}); err != nil || !res.GetFenced() {
+	if res, err := c.Fence(t.Context(), &peerpb.FenceRequest{Group: "here", Epoch: 5}); err != nil || !res.GetFenced() {
 		t.Fatalf("%v, %v", res, err)
 	}
-	_, err := c.Granted(t.Context(), &pb.GrantedRequest{Group: &pb.Group{Name: "x"}})
+	_, err := c.Granted(t.Context(), &peerpb.GrantedRequest{Group: &pb.Group{Name: "x"}})
 	wantIs(t, err, hastate.ErrNotFound)
-	if res, err := c.ReadIndex(t.Context(), &pb.ReadIndexRequest{}); err != nil || res.GetIndex() != 9 {
+	if res, err := c.ReadIndex(t.Context(), &peerpb.ReadIndexRequest{}); err != nil || res.GetIndex() != 9 {
 		t.Fatalf("%v, %v", res, err)
 	}
-	if res, err := c.Hello(t.Context(), &pb.HelloRequest{}); err != nil || res.GetNodeId() != "n1" {
+	if res, err := c.Hello(t.Context(), &peerpb.HelloRequest{}); err != nil || res.GetNodeId() != "n1" {
 		t.Fatalf("%v, %v", res, err)
 	}
-	res, err := c.Join(t.Context(), &pb.JoinRequest{NodeId: "n4", Address: "h:1"})
+	res, err := c.Join(t.Context(), &peerpb.JoinRequest{NodeId: "n4", Address: "h:1"})
 	if err != nil || res.GetClusterId() != "c1" {
 		t.Fatalf("%v, %v", res, err)
 	}
 	r.lock(func() { r.rstate, r.leader = raft.Follower, "n2" })
-	_, err = c.Join(t.Context(), &pb.JoinRequest{NodeId: "n4", Address: "h:1"})
+	_, err = c.Join(t.Context(), &peerpb.JoinRequest{NodeId: "n4", Address: "h:1"})
 	var nl *hastate.NotLeaderError
 	if !errors.As(hastate.FromStatus(err), &nl) || nl.LeaderID != "n2" {
 		t.Fatalf("the newcomer is not told who leads: %v", err)

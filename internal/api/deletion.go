@@ -13,8 +13,9 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/primary/rollout"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/rollout"
 )
 
 // instancePatience is how long a node may take to say whether it has an instance.
@@ -116,7 +117,7 @@ func (s *Services) hasInstance(ctx context.Context, node, group string) (bool, e
 	}
 	ctx, cancel := context.WithTimeout(ctx, instancePatience)
 	defer cancel()
-	resp, err := pb.NewPeerServiceClient(conn).Canvass(ctx, &pb.CanvassRequest{Group: group})
+	resp, err := peerpb.NewPeerServiceClient(conn).Canvass(ctx, &peerpb.CanvassRequest{Group: group})
 	return resp.GetPresent(), err
 }
 

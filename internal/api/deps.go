@@ -12,6 +12,7 @@ import (
 
 	"github.com/hastate/hastate/fsm"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -97,7 +98,7 @@ func asFeed(f *fsm.Feed, err error) (Feed, error) {
 type Proposer interface {
 	Propose(ctx context.Context, cmd *pb.Command) (*pb.Result, error)
 	ProposeAsync(cmd *pb.Command, done func(*pb.Result, error))
-	ServeForward(stream pb.PeerService_ForwardServer) error
+	ServeForward(stream peerpb.PeerService_ForwardServer) error
 }
 
 // Reader makes reads linearizable; readindex.Node does.
@@ -105,7 +106,7 @@ type Reader interface {
 	Read(ctx context.Context) error
 	// ReadWithin is Read that gives up when no leader has confirmed it within patience.
 	ReadWithin(ctx context.Context, patience time.Duration) error
-	ServeReadIndex(ctx context.Context, req *pb.ReadIndexRequest) (*pb.ReadIndexResponse, error)
+	ServeReadIndex(ctx context.Context, req *peerpb.ReadIndexRequest) (*peerpb.ReadIndexResponse, error)
 	// FreshAsOf is an instant of the node's clock such that the state, when it is
 	// read after this call, has every write that was acknowledged before it; false
 	// if nothing is known of the state yet. It does not wait.
@@ -156,7 +157,7 @@ type Membership interface {
 	Demote(ctx context.Context, id string) error
 	// Transfer returns the new leader; to may be empty.
 	Transfer(ctx context.Context, to string) (string, error)
-	Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinResponse, error)
+	Join(ctx context.Context, req *peerpb.JoinRequest) (*peerpb.JoinResponse, error)
 	FeatureLevels() *pb.FeatureLevels
 	OffSite() eligibility.OffSite
 	ReplicaLag() []*pb.ReplicaLag
@@ -172,16 +173,16 @@ type Snapshots interface {
 
 // Greeter answers other nodes' Hello.
 type Greeter interface {
-	Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloResponse, error)
+	Hello(ctx context.Context, req *peerpb.HelloRequest) (*peerpb.HelloResponse, error)
 }
 
 // Holder is the side of one group's lease that is beside its instance.
 type Holder interface {
-	Canvass(ctx context.Context, req *pb.CanvassRequest) (*pb.CanvassResponse, error)
-	Nominate(ctx context.Context, req *pb.NominateRequest) (*pb.NominateResponse, error)
-	Granted(ctx context.Context, req *pb.GrantedRequest) (*pb.GrantedResponse, error)
-	Fence(ctx context.Context, req *pb.FenceRequest) (*pb.FenceResponse, error)
-	CancelDrain(ctx context.Context, req *pb.CancelDrainRequest) (*pb.CancelDrainResponse, error)
+	Canvass(ctx context.Context, req *peerpb.CanvassRequest) (*peerpb.CanvassResponse, error)
+	Nominate(ctx context.Context, req *peerpb.NominateRequest) (*peerpb.NominateResponse, error)
+	Granted(ctx context.Context, req *peerpb.GrantedRequest) (*peerpb.GrantedResponse, error)
+	Fence(ctx context.Context, req *peerpb.FenceRequest) (*peerpb.FenceResponse, error)
+	CancelDrain(ctx context.Context, req *peerpb.CancelDrainRequest) (*peerpb.CancelDrainResponse, error)
 	// Holds reports whether the lease is valid now and the instance serves
 	// under it.
 	Holds() bool
@@ -192,5 +193,5 @@ type Holders interface {
 	For(group string) (Holder, bool)
 	// Drains is how their instances drain, those that do, and which drains were taken back. The
 	// caller may add to it.
-	Drains() *pb.DrainsResponse
+	Drains() *peerpb.DrainsResponse
 }

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -39,22 +40,22 @@ func patienceFor(members []*pb.Member) time.Duration {
 func (s *Services) drains(
 	ctx context.Context,
 	members []*pb.Member,
-	req *pb.DrainsRequest,
-) (all *pb.DrainsResponse, byNode map[string]*pb.DrainsResponse, silent []string) {
+	req *peerpb.DrainsRequest,
+) (all *peerpb.DrainsResponse, byNode map[string]*peerpb.DrainsResponse, silent []string) {
 	others := slices.DeleteFunc(slices.Clone(members), func(m *pb.Member) bool {
 		// A node whose storage is down is unreachable for Raft, but still in contact, and can say
 		// why.
 		contact := time.Duration(m.GetLastContactMs()) * time.Millisecond
 		return m.GetNodeId() == s.cfg.NodeID || !m.GetReachable() && contact > s.cfg.Profile.Lease
 	})
-	answers := make([]*pb.DrainsResponse, len(others))
+	answers := make([]*peerpb.DrainsResponse, len(others))
 	var asking sync.WaitGroup
 	for i, m := range others {
 		asking.Go(func() { answers[i] = s.drainsOf(ctx, m.GetNodeId(), req) })
 	}
 	asking.Wait()
 	all = s.cfg.Holders.Drains()
-	byNode = map[string]*pb.DrainsResponse{}
+	byNode = map[string]*peerpb.DrainsResponse{}
 	configured := map[string]bool{}
 	maps.Copy(configured, all.GetBackupsConfigured())
 	all.BackupsConfigured = configured
@@ -81,14 +82,14 @@ func (s *Services) drains(
 }
 
 // drainsOf asks one node, nil if it does not answer.
-func (s *Services) drainsOf(ctx context.Context, node string, req *pb.DrainsRequest) *pb.DrainsResponse {
+func (s *Services) drainsOf(ctx context.Context, node string, req *peerpb.DrainsRequest) *peerpb.DrainsResponse {
 	conn, err := s.cfg.Peers.Conn(raft.ServerID(node))
 	if err != nil {
 		return nil
 	}
-	resp, err := pb.NewPeerServiceClient(conn).Drains(ctx, req)
+	resp, err := peerpb.NewPeerServiceClient(conn).Drains(ctx, req)
 	if status.Code(err) == codes.Unimplemented {
-		return &pb.DrainsResponse{} // an older node: an upgrade goes on when no problem is shown
+		return &peerpb.DrainsResponse{} // an older node: an upgrade goes on when no problem is shown
 	}
 	if err != nil {
 		return nil
@@ -98,7 +99,7 @@ func (s *Services) drainsOf(ctx context.Context, node string, req *pb.DrainsRequ
 
 // cancelled are the switchovers of a group that were cancelled, newest first, as far as the nodes
 // remember them.
-func cancelled(group string, known *pb.DrainsResponse) []*pb.Transition {
+func cancelled(group string, known *peerpb.DrainsResponse) []*pb.Transition {
 	all := slices.DeleteFunc(known.GetCancelled(), func(t *pb.Transition) bool { return t.GetGroup() != group })
 	slices.SortStableFunc(all, func(a, b *pb.Transition) int {
 		return cmp.Or(cmp.Compare(b.GetEpoch(), a.GetEpoch()), cmp.Compare(b.GetEndedUnixMs(), a.GetEndedUnixMs()))

@@ -8,23 +8,24 @@ import (
 	"slices"
 
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/internal/health/condition"
-	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	"github.com/hastate/hastate/internal/primary/spare"
+	"github.com/hastate/hastate/internal/status/condition"
+	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // canvasses are responses to a canvass, by node ID and then by group.
-type canvasses map[string]map[string]*pb.CanvassResponse
+type canvasses map[string]map[string]*peerpb.CanvassResponse
 
 // ownCandidates canvasses the local instances, by group. It does not contact the model servers.
-func (s *Services) ownCandidates(ctx context.Context) map[string]*pb.CanvassResponse {
-	own := map[string]*pb.CanvassResponse{}
+func (s *Services) ownCandidates(ctx context.Context) map[string]*peerpb.CanvassResponse {
+	own := map[string]*peerpb.CanvassResponse{}
 	for _, g := range s.cfg.State.Groups() {
 		if h, ok := s.cfg.Holders.For(g.GetName()); ok {
-			if r, err := h.Canvass(ctx, &pb.CanvassRequest{Group: g.GetName()}); err == nil && r.GetPresent() {
+			if r, err := h.Canvass(ctx, &peerpb.CanvassRequest{Group: g.GetName()}); err == nil && r.GetPresent() {
 				if why := s.cfg.Ineligible(g.GetName()); why != "" && !r.GetUnwilling() {
 					r.Unwilling = true
 					r.UnwillingReason = why
@@ -59,7 +60,7 @@ func (s *Services) standbys(g *pb.Group, instances []*pb.Instance, asked canvass
 	)
 	out := &pb.Standbys{Group: g.GetName(), Eligible: uint32(len(ranked))} //nolint:gosec // at most one per member
 	for _, in := range instances {
-		mode := cmp.Or(asked[in.GetNodeId()][g.GetName()].GetStandbyMode(), string(instance.Suspended(in)))
+		mode := cmp.Or(asked[in.GetNodeId()][g.GetName()].GetStandbyMode(), string(adapter.Suspended(in)))
 		if mode != "" {
 			if out.Modes == nil {
 				out.Modes = map[string]string{}
@@ -100,7 +101,7 @@ func failoverProblems(
 		// wait.
 		isUp := slices.ContainsFunc(instances, func(in *pb.Instance) bool {
 			return in.GetNodeId() == no.GetNodeId() &&
-				(in.GetState() == pb.InstanceState_INSTANCE_STATE_READY || instance.Suspended(in) != "")
+				(in.GetState() == pb.InstanceState_INSTANCE_STATE_READY || adapter.Suspended(in) != "")
 		})
 		if !leaderless && !no.GetOffSite() && isUp {
 			out = append(out, problem.New(problem.StandbyIneligible, problem.Server(g.GetName(), no.GetNodeId()),

@@ -9,7 +9,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -76,16 +77,16 @@ func TestStandbys_Causes(t *testing.T) {
 	}
 	instances := []*pb.Instance{{NodeId: "n1", State: ready}, {NodeId: "n2", State: ready}}
 	s := &Services{cfg: Config{State: newRig(t, "n1").world, Membership: memberSide{}}}
-	for cause, change := range map[string]func(*pb.CanvassResponse){
-		"":                              func(*pb.CanvassResponse) {},
-		`the instance has model "old"`:  func(r *pb.CanvassResponse) { r.ModelDigest = "old" },
-		"the node is 11 entries behind": func(r *pb.CanvassResponse) { r.AppliedIndex = 89 },
-		"the instance is tagged":        func(r *pb.CanvassResponse) { r.Tags = &pb.InstanceTags{NoFailover: true} },
-		"it backs off": func(r *pb.CanvassResponse) {
+	for cause, change := range map[string]func(*peerpb.CanvassResponse){
+		"":                              func(*peerpb.CanvassResponse) {},
+		`the instance has model "old"`:  func(r *peerpb.CanvassResponse) { r.ModelDigest = "old" },
+		"the node is 11 entries behind": func(r *peerpb.CanvassResponse) { r.AppliedIndex = 89 },
+		"the instance is tagged":        func(r *peerpb.CanvassResponse) { r.Tags = &pb.InstanceTags{NoFailover: true} },
+		"it backs off": func(r *peerpb.CanvassResponse) {
 			r.Unwilling, r.UnwillingReason = true, "it backs off"
 		},
 	} {
-		r := &pb.CanvassResponse{Present: true, State: ready, ModelDigest: "new", AppliedIndex: 100}
+		r := &peerpb.CanvassResponse{Present: true, State: ready, ModelDigest: "new", AppliedIndex: 100}
 		change(r)
 		standbys := s.standbys(g, instances, canvasses{"n2": {"chat": r}}, 100)
 		problems := failoverProblems(&pb.StatusResponse{LeaderId: "n1"}, g, instances, standbys)

@@ -9,8 +9,9 @@ import (
 	"slices"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/health/condition"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/state"
+	"github.com/hastate/hastate/internal/status/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -282,7 +283,7 @@ func (x *groupServer) History(ctx context.Context, req *pb.HistoryRequest) (*pb.
 	ended, rest := x.s.cfg.Outages(g, history, req.GetLevel())
 	ctx, cancel := context.WithTimeout(ctx, patienceFor(others))
 	defer cancel()
-	known, byNode, _ := x.s.drains(ctx, others, &pb.DrainsRequest{EventsOfGroup: g.GetName()})
+	known, byNode, _ := x.s.drains(ctx, others, &peerpb.DrainsRequest{EventsOfGroup: g.GetName()})
 	return &pb.HistoryResponse{
 		Transitions: history, Outages: ended, OtherOutages: rest[:min(len(rest), limit)],
 		Cancelled: cancelled(g.GetName(), known), SpareMoves: spareMoves(g.GetName(), known, limit),

@@ -16,8 +16,8 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/api/rpc"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -291,7 +291,7 @@ func TestConfigure_ModelThatNobodyShows(t *testing.T) {
 		{state: ready, want: codes.FailedPrecondition},
 		{state: ready, shows: started, want: codes.FailedPrecondition},
 		{state: ready, shows: started, registered: true, want: codes.OK}, // just now: it will
-		{state: ready, reason: instance.ReasonOnDemand, want: codes.OK},
+		{state: ready, reason: adapter.ReasonOnDemand, want: codes.OK},
 		{state: live, want: codes.OK}, // it may load that yet
 	} {
 		state, want := c.state, c.want

@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
+	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/base/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -52,7 +52,7 @@ func (s *Services) Run(ctx context.Context) error {
 		}
 		changed := s.cfg.State.Changed()
 		s.noteHealth()
-		if retry.SleepOrWake(ctx, timeralign.In(healthEvery), changed) != nil {
+		if retry.SleepOrWake(ctx, clock.InAligned(healthEvery), changed) != nil {
 			return nil
 		}
 	}

@@ -12,7 +12,7 @@ import (
 	"sync"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/api/grpccodec"
+	"github.com/hastate/hastate/internal/api/rpc"
 	"github.com/hastate/hastate/internal/base/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -39,7 +39,7 @@ type hubs struct {
 }
 
 // encoder makes the message for all who are told of one change alone.
-type encoder func(*pb.SessionEvent) (grpccodec.Message, error)
+type encoder func(*pb.SessionEvent) (rpc.SharedMessage, error)
 
 // hub hands changes of sessions to those who watch them. One goroutine reads the feed of
 // the state: if each watch did, every write would wake all watches of the cluster. It
@@ -114,7 +114,7 @@ func (e *ear) take() map[*topic]struct{} {
 // notice is one change of a session.
 type notice struct {
 	event  *pb.SessionEvent
-	encode func() (grpccodec.Message, error) // once for all
+	encode func() (rpc.SharedMessage, error) // once for all
 }
 
 // newNotice is for those who share its message, if encode is not nil.
@@ -122,7 +122,7 @@ func newNotice(e *pb.SessionEvent, encode encoder) *notice {
 	if encode == nil {
 		return &notice{event: e}
 	}
-	return &notice{event: e, encode: sync.OnceValues(func() (grpccodec.Message, error) { return encode(e) })}
+	return &notice{event: e, encode: sync.OnceValues(func() (rpc.SharedMessage, error) { return encode(e) })}
 }
 
 // enter returns the hub with one more reader.

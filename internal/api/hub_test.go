@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/api/grpccodec"
+	"github.com/hastate/hastate/internal/api/rpc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -20,7 +20,7 @@ func hubsOf(state State, keep int) *hubs {
 		state:     state,
 		keep:      keep,
 		keepBytes: keptBytes,
-		encode:    func(e *pb.SessionEvent) (grpccodec.Message, error) { return grpccodec.Encode(e) },
+		encode:    func(e *pb.SessionEvent) (rpc.SharedMessage, error) { return rpc.EncodeOnce(e) },
 	}
 }
 
@@ -132,9 +132,9 @@ func TestHub_OneMessageForAll(t *testing.T) {
 	state := newFakeState()
 	x := hubsOf(state, 3)
 	encodings := 0
-	x.encode = func(e *pb.SessionEvent) (grpccodec.Message, error) {
+	x.encode = func(e *pb.SessionEvent) (rpc.SharedMessage, error) {
 		encodings++
-		return grpccodec.Encode(e)
+		return rpc.EncodeOnce(e)
 	}
 	for i := range 10 {
 		s, err := x.subscribe("g", []string{"", "s"}[i%2], 0, nil)
@@ -161,9 +161,9 @@ func TestBeats(t *testing.T) {
 	made := 0
 	get := func(groups string, seen uint64) {
 		t.Helper()
-		_, err := b.get(beatName{groups: groups, seen: seen}, func() (grpccodec.Message, error) {
+		_, err := b.get(beatName{groups: groups, seen: seen}, func() (rpc.SharedMessage, error) {
 			made++
-			return grpccodec.Message("x"), nil
+			return rpc.SharedMessage("x"), nil
 		})
 		if err != nil {
 			t.Fatal(err)

@@ -10,7 +10,8 @@ import (
 	"github.com/hashicorp/raft"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -79,7 +80,7 @@ type surroundings struct {
 	warnings []string
 	resume   []*pb.ResumeSupport
 	// responses are those of the other nodes, by node ID.
-	responses map[string]*pb.DrainsResponse
+	responses map[string]*peerpb.DrainsResponse
 	cuts      cutLinks
 }
 
@@ -110,7 +111,7 @@ func (s *Services) around(ctx context.Context, checkRoutes bool) surroundings {
 		there  surroundings
 	)
 	asking.Go(func() {
-		all, byNode, silent := s.drains(ctx, others, &pb.DrainsRequest{CheckRoutes: checkRoutes})
+		all, byNode, silent := s.drains(ctx, others, &peerpb.DrainsRequest{CheckRoutes: checkRoutes})
 		there.responses = byNode
 		there.candidates = canvasses{}
 		for id, resp := range byNode {

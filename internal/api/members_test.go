@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -56,7 +57,7 @@ func TestCluster_AsksAnUnreachableMemberThatIsInContact(t *testing.T) {
 	asked.lock(func() { asked.conns["n3"] = other.conn })
 	for contactMillis, want := range map[uint64]bool{0: true, 1: true, 60_000: false} {
 		members := []*pb.Member{{NodeId: "n3", LastContactMs: contactMillis}}
-		_, responses, _ := asked.services.drains(t.Context(), members, &pb.DrainsRequest{})
+		_, responses, _ := asked.services.drains(t.Context(), members, &peerpb.DrainsRequest{})
 		if got := responses["n3"] != nil; got != want {
 			t.Errorf("%d ms after the last contact: asked %v, want %v", contactMillis, got, want)
 		}

@@ -11,17 +11,17 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/health/problem"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/status/problem"
 )
 
 // peerServer is what nodes ask each other.
 type peerServer struct {
-	pb.UnimplementedPeerServiceServer
+	peerpb.UnimplementedPeerServiceServer
 	s *Services
 }
 
-func (x *peerServer) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloResponse, error) {
+func (x *peerServer) Hello(ctx context.Context, req *peerpb.HelloRequest) (*peerpb.HelloResponse, error) {
 	err := first(
 		checkText("node_id", req.GetNodeId(), hastate.MaxNameBytes),
 		checkText("address", req.GetAddress(), hastate.MaxURIBytes))
@@ -32,7 +32,7 @@ func (x *peerServer) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.Hello
 }
 
 // Join is answered by the leader alone; others name it to the newcomer.
-func (x *peerServer) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinResponse, error) {
+func (x *peerServer) Join(ctx context.Context, req *peerpb.JoinRequest) (*peerpb.JoinResponse, error) {
 	if err := first(checkNodeID(req.GetNodeId()), checkAddress(req.GetAddress())); err != nil {
 		return nil, err
 	}
@@ -54,31 +54,31 @@ func (s *Services) votes(node string) bool {
 	return isVoter(s.cfg.Membership.Members(), node)
 }
 
-func (x *peerServer) Forward(stream pb.PeerService_ForwardServer) error {
+func (x *peerServer) Forward(stream peerpb.PeerService_ForwardServer) error {
 	return x.s.cfg.Proposer.ServeForward(stream)
 }
 
-func (x *peerServer) ReadIndex(ctx context.Context, req *pb.ReadIndexRequest) (*pb.ReadIndexResponse, error) {
+func (x *peerServer) ReadIndex(ctx context.Context, req *peerpb.ReadIndexRequest) (*peerpb.ReadIndexResponse, error) {
 	return x.s.cfg.Reader.ServeReadIndex(ctx, req)
 }
 
-func (x *peerServer) Canvass(ctx context.Context, req *pb.CanvassRequest) (*pb.CanvassResponse, error) {
+func (x *peerServer) Canvass(ctx context.Context, req *peerpb.CanvassRequest) (*peerpb.CanvassResponse, error) {
 	h, ok := x.s.cfg.Holders.For(req.GetGroup())
 	if !ok {
-		return &pb.CanvassResponse{Present: false}, nil
+		return &peerpb.CanvassResponse{Present: false}, nil
 	}
 	return h.Canvass(ctx, req)
 }
 
-func (x *peerServer) Nominate(ctx context.Context, req *pb.NominateRequest) (*pb.NominateResponse, error) {
+func (x *peerServer) Nominate(ctx context.Context, req *peerpb.NominateRequest) (*peerpb.NominateResponse, error) {
 	h, ok := x.s.cfg.Holders.For(req.GetGroup())
 	if !ok {
-		return &pb.NominateResponse{Reason: x.s.noInstance(req.GetGroup())}, nil
+		return &peerpb.NominateResponse{Reason: x.s.noInstance(req.GetGroup())}, nil
 	}
 	return h.Nominate(ctx, req)
 }
 
-func (x *peerServer) Granted(ctx context.Context, req *pb.GrantedRequest) (*pb.GrantedResponse, error) {
+func (x *peerServer) Granted(ctx context.Context, req *peerpb.GrantedRequest) (*peerpb.GrantedResponse, error) {
 	name := req.GetGroup().GetName()
 	h, ok := x.s.cfg.Holders.For(name)
 	if !ok {
@@ -89,23 +89,26 @@ func (x *peerServer) Granted(ctx context.Context, req *pb.GrantedRequest) (*pb.G
 
 // Fence never says fenced for a group that has no holder here: an instance of a
 // former run of this node may still be serving under the epoch.
-func (x *peerServer) Fence(ctx context.Context, req *pb.FenceRequest) (*pb.FenceResponse, error) {
+func (x *peerServer) Fence(ctx context.Context, req *peerpb.FenceRequest) (*peerpb.FenceResponse, error) {
 	h, ok := x.s.cfg.Holders.For(req.GetGroup())
 	if !ok {
-		return &pb.FenceResponse{Fenced: false, Reason: x.s.noInstance(req.GetGroup())}, nil
+		return &peerpb.FenceResponse{Fenced: false, Reason: x.s.noInstance(req.GetGroup())}, nil
 	}
 	return h.Fence(ctx, req)
 }
 
-func (x *peerServer) CancelDrain(ctx context.Context, req *pb.CancelDrainRequest) (*pb.CancelDrainResponse, error) {
+func (x *peerServer) CancelDrain(
+	ctx context.Context,
+	req *peerpb.CancelDrainRequest,
+) (*peerpb.CancelDrainResponse, error) {
 	h, ok := x.s.cfg.Holders.For(req.GetGroup())
 	if !ok {
-		return &pb.CancelDrainResponse{Reason: x.s.noInstance(req.GetGroup())}, nil
+		return &peerpb.CancelDrainResponse{Reason: x.s.noInstance(req.GetGroup())}, nil
 	}
 	return h.CancelDrain(ctx, req)
 }
 
-func (x *peerServer) Drains(ctx context.Context, req *pb.DrainsRequest) (*pb.DrainsResponse, error) {
+func (x *peerServer) Drains(ctx context.Context, req *peerpb.DrainsRequest) (*peerpb.DrainsResponse, error) {
 	if req.GetCheckRoutes() {
 		x.s.checkRoutes(ctx)
 	}

@@ -7,12 +7,12 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/hastate/hastate/internal/api/grpccodec"
+	"github.com/hastate/hastate/internal/api/rpc"
 )
 
 // receiveRaw receives one request and passes its bytes to use, which must not keep them.
 func receiveRaw(recv func(any) error, use func(message []byte) error) error {
-	var raw grpccodec.Raw // the chain sets and checks the size limit
+	var raw rpc.RawMessage // the chain sets and checks the size limit
 	defer raw.Free()
 	if err := recv(&raw); err != nil {
 		return err

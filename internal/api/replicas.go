@@ -5,8 +5,8 @@ package api
 import (
 	"slices"
 
-	"github.com/hastate/hastate/internal/cluster/replicalag"
-	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/cluster/member"
+	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -29,5 +29,5 @@ func (s *Services) worthAsking(members []*pb.Member) []*pb.Member {
 func (s *Services) addReplicas(res *pb.StatusResponse, there surroundings) []problem.Problem {
 	res.Replicas = s.cfg.Membership.ReplicaLag()
 	res.Warnings = append(res.Warnings, s.cfg.Membership.DeadVoterWarnings()...)
-	return replicalag.Problems(res.GetReplicas(), func(node string) bool { return there.missedBy[node] == "" })
+	return member.LagProblems(res.GetReplicas(), func(node string) bool { return there.missedBy[node] == "" })
 }

@@ -16,10 +16,10 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
-	"github.com/hastate/hastate/internal/health/condition"
+	"github.com/hastate/hastate/internal/primary/rollout"
 	"github.com/hastate/hastate/internal/primary/spare"
+	"github.com/hastate/hastate/internal/status/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/rollout"
 )
 
 func (x *modelServer) RetireModel(ctx context.Context, req *pb.RetireModelRequest) (*pb.RetireModelResponse, error) {

@@ -22,8 +22,9 @@ import (
 	"github.com/hastate/hastate/internal/api/rpc"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/failsafe"
+	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -183,7 +184,7 @@ func (s *Services) Register(r grpc.ServiceRegistrar) {
 	pb.RegisterClusterServiceServer(r, &clusterServer{s: s})
 	pb.RegisterFeatureServiceServer(r, &featureServer{s: s})
 	pb.RegisterAuthServiceServer(r, &authServer{s: s})
-	pb.RegisterPeerServiceServer(r, &peerServer{s: s})
+	peerpb.RegisterPeerServiceServer(r, &peerServer{s: s})
 	healthpb.RegisterHealthServer(r, &healthServer{Server: s.health, s: s})
 }
 
@@ -191,7 +192,7 @@ func (s *Services) Register(r grpc.ServiceRegistrar) {
 func (s *Services) Wait() { s.receiving.Wait() }
 
 // Peer is the service between nodes, for questions that a node asks itself.
-func (s *Services) Peer() pb.PeerServiceServer { return &peerServer{s: s} }
+func (s *Services) Peer() peerpb.PeerServiceServer { return &peerServer{s: s} }
 
 // inTouch is ErrNoLeader when this node does not hear of what is committed: a
 // watch that stood still without a word would be believed.

@@ -10,7 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/hastate/hastate/internal/api/grpccodec"
+	"github.com/hastate/hastate/internal/api/rpc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -156,10 +156,10 @@ func (w *sessionWatch) sendOne(n *notice) error {
 }
 
 // encodeEvent is the message of a change alone. It is complete up to that.
-func (s *Services) encodeEvent(e *pb.SessionEvent) (grpccodec.Message, error) {
+func (s *Services) encodeEvent(e *pb.SessionEvent) (rpc.SharedMessage, error) {
 	res := &pb.WatchSessionsResponse{Events: []*pb.SessionEvent{e}, Revision: e.GetRevision()}
 	s.FillHeader(res)
-	return grpccodec.Encode(res)
+	return rpc.EncodeOnce(res)
 }
 
 // send sends events in messages of bounded size. Each message is complete up to

@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/security/clientcerts"
+	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -7,9 +7,9 @@ import (
 	"net"
 	"slices"
 
-	"github.com/hastate/hastate/internal/cluster/revision"
-	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/security/auth"
+	"github.com/hastate/hastate/internal/status/problem"
+	"github.com/hastate/hastate/internal/status/revision"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

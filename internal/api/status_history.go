@@ -8,12 +8,13 @@ import (
 	"slices"
 	"time"
 
-	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // nodeReports returns what this node and the others remember.
-func (s *Services) nodeReports(there surroundings) []*pb.DrainsResponse {
+func (s *Services) nodeReports(there surroundings) []*peerpb.DrainsResponse {
 	return append(slices.Collect(maps.Values(there.responses)), s.cfg.Holders.Drains())
 }
 
@@ -56,7 +57,7 @@ func (s *Services) addHistory(res *pb.StatusResponse, there surroundings, proble
 }
 
 // serverEvents returns the newest events of a group's servers, from this node and the others.
-func (s *Services) serverEvents(group string, others map[string]*pb.DrainsResponse, limit int) []*pb.ServerEvent {
+func (s *Services) serverEvents(group string, others map[string]*peerpb.DrainsResponse, limit int) []*pb.ServerEvent {
 	events := s.cfg.ServerEvents(group)
 	for _, report := range others {
 		events = append(events, report.GetServerEvents()...)

@@ -8,7 +8,7 @@ import (
 	"net"
 	"slices"
 
-	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -7,8 +7,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/hastate/hastate/internal/health/condition"
-	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/status/condition"
+	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -34,7 +35,7 @@ func linkView(node string, members []*pb.Member) []*pb.Member {
 }
 
 // findCutLinks compares this node's view of the members with the views in responses.
-func (s *Services) findCutLinks(responses map[string]*pb.DrainsResponse) (cuts cutLinks) {
+func (s *Services) findCutLinks(responses map[string]*peerpb.DrainsResponse) (cuts cutLinks) {
 	views := map[string][]*pb.Member{s.cfg.NodeID: s.cfg.Membership.Members()}
 	for id, resp := range responses {
 		views[id] = resp.GetMembers()
@@ -91,9 +92,9 @@ func (cuts cutLinks) exclude(asked canvasses, instances []*pb.Instance, leader s
 	for _, in := range instances {
 		if id := in.GetNodeId(); slices.Contains(cuts, link(id, leader)) {
 			if asked[id] == nil {
-				asked[id] = map[string]*pb.CanvassResponse{}
+				asked[id] = map[string]*peerpb.CanvassResponse{}
 			}
-			asked[id][in.GetGroup()] = &pb.CanvassResponse{
+			asked[id][in.GetGroup()] = &peerpb.CanvassResponse{
 				State:           in.GetState(),
 				Code:            condition.Of(in).Field(),
 				Reason:          in.GetReason(),

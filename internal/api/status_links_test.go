@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -34,7 +35,7 @@ func TestPeer_DrainsListsFewMembersOnAReplica(t *testing.T) {
 	}{{"n1", 144, 144}, {"n5", 144, 4}, {"n5", fewMembers, fewMembers}} {
 		r := newRig(t, c.node)
 		r.lock(func() { r.members = largeCluster(c.size) })
-		resp, err := pb.NewPeerServiceClient(r.conn).Drains(t.Context(), &pb.DrainsRequest{})
+		resp, err := peerpb.NewPeerServiceClient(r.conn).Drains(t.Context(), &peerpb.DrainsRequest{})
 		if got := len(resp.GetMembers()); err != nil || got != c.want {
 			t.Errorf("%s of %d lists %d members, want %d: %v", c.node, c.size, got, c.want, err)
 		}

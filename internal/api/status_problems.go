@@ -8,11 +8,11 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/internal/health/condition"
-	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/primary/rollout"
+	"github.com/hastate/hastate/internal/status/condition"
+	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/rollout"
 )
 
 // problems is what is wrong: first with the nodes and their links, then with the leader, and then
@@ -182,7 +182,7 @@ func instanceProblems(g *pb.Group, instances []*pb.Instance, r *pb.Rollout) (out
 	for _, in := range instances {
 		holds := in.GetNodeId() == g.GetHolder()
 		ready := in.GetState() == pb.InstanceState_INSTANCE_STATE_READY
-		if !ready && (holds || instance.Suspended(in) == "") {
+		if !ready && (holds || adapter.Suspended(in) == "") {
 			out = append(out, notReady(in, r))
 		}
 

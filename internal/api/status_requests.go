@@ -3,8 +3,8 @@
 package api
 
 import (
-	"github.com/hastate/hastate/internal/health/problem"
-	"github.com/hastate/hastate/internal/primary/traffic"
+	"github.com/hastate/hastate/internal/gate/traffic"
+	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -12,12 +12,12 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/hastate/hastate/internal/cluster/advice"
-	"github.com/hastate/hastate/internal/cluster/revision"
-	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/primary/rollout"
 	"github.com/hastate/hastate/internal/security/auth"
+	"github.com/hastate/hastate/internal/status/advice"
+	"github.com/hastate/hastate/internal/status/problem"
+	"github.com/hastate/hastate/internal/status/revision"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/rollout"
 )
 
 // addRevision adds the newest revision that the store or any host has to a status. It returns how

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hastate/hastate/internal/cluster/revision"
-	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/status/problem"
+	"github.com/hastate/hastate/internal/status/revision"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

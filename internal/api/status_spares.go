@@ -9,9 +9,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/internal/health/condition"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	"github.com/hastate/hastate/internal/primary/spare"
+	"github.com/hastate/hastate/internal/status/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -48,7 +49,7 @@ func addSpares(st *pb.StatusResponse, asked canvasses) {
 }
 
 // spareMoves returns the newest moves of a group's spares, as far as their nodes remember them.
-func spareMoves(group string, known *pb.DrainsResponse, limit int) []*pb.SpareMove {
+func spareMoves(group string, known *peerpb.DrainsResponse, limit int) []*pb.SpareMove {
 	moves := slices.DeleteFunc(known.GetSpareMoves(), func(m *pb.SpareMove) bool { return m.GetGroup() != group })
 	slices.Reverse(moves)
 	slices.SortStableFunc(moves, func(a, b *pb.SpareMove) int { return cmp.Compare(b.GetUnixMs(), a.GetUnixMs()) })

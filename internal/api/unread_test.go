@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/api/grpccodec"
+	"github.com/hastate/hastate/internal/api/rpc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -36,12 +36,12 @@ func (m *manyResults) RecvMsg(into any) error {
 	op := &pb.SessionOp{Op: &pb.SessionOp_Delete{Delete: &pb.DeleteRequest{Id: "none"}}}
 	ops := slices.Repeat([]*pb.SessionOp{op}, hastate.MaxBatchOps)
 	msg := &pb.PipelineRequest{Items: slices.Repeat([]*pb.PipelineItem{{Id: 1, Ops: ops}}, maxPipelineItems)}
-	data, err := grpccodec.Codec().Marshal(msg)
+	data, err := rpc.Codec().Marshal(msg)
 	if err != nil {
 		return err
 	}
-	into.(*grpccodec.Raw).Max = hastate.MaxMessageBytes // as the chain does
-	return grpccodec.Codec().Unmarshal(data, into)
+	into.(*rpc.RawMessage).Max = hastate.MaxMessageBytes // as the chain does
+	return rpc.Codec().Unmarshal(data, into)
 }
 
 // silentProposer counts operations and never answers.

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/api/grpccodec"
+	"github.com/hastate/hastate/internal/api/rpc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -118,13 +118,13 @@ func (w *groupWatch) heartbeat() error {
 	}
 	w.seen = max(w.seen, w.feed.Reached())
 	name := beatName{groups: w.key, seen: w.seen, behind: w.s.cfg.State.Revision() < w.seen}
-	m, err := w.s.beats.get(name, func() (grpccodec.Message, error) {
+	m, err := w.s.beats.get(name, func() (rpc.SharedMessage, error) {
 		res := &pb.WatchResponse{Revision: w.seen, Heartbeat: true}
 		for _, g := range w.groups() {
 			res.Primaries = append(res.Primaries, w.s.primaryOf(g))
 		}
 		w.s.FillHeader(res)
-		return grpccodec.Encode(res)
+		return rpc.EncodeOnce(res)
 	})
 	if err != nil {
 		return err

@@ -22,6 +22,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/api/rpc"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -78,7 +79,7 @@ func (w *world) Propose(ctx context.Context, cmd *pb.Command) (*pb.Result, error
 func (w *world) ProposeAsync(cmd *pb.Command, done func(*pb.Result, error)) {
 	done(w.Propose(context.Background(), cmd))
 }
-func (w *world) ServeForward(pb.PeerService_ForwardServer) error       { return nil }
+func (w *world) ServeForward(peerpb.PeerService_ForwardServer) error   { return nil }
 func (w *world) ReadWithin(ctx context.Context, _ time.Duration) error { return w.Read(ctx) }
 func (w *world) Read(context.Context) error {
 	if w.onRead != nil {
@@ -90,8 +91,8 @@ func (w *world) Read(context.Context) error {
 	return w.readErr
 }
 
-func (w *world) ServeReadIndex(context.Context, *pb.ReadIndexRequest) (*pb.ReadIndexResponse, error) {
-	return &pb.ReadIndexResponse{Index: 9}, nil
+func (w *world) ServeReadIndex(context.Context, *peerpb.ReadIndexRequest) (*peerpb.ReadIndexResponse, error) {
+	return &peerpb.ReadIndexResponse{Index: 9}, nil
 }
 
 func (w *world) FreshAsOf() (clock.Instant, bool) {
@@ -176,8 +177,8 @@ func (m memberSide) Transfer(_ context.Context, to string) (string, error) {
 	return to, nil
 }
 
-func (m memberSide) Join(context.Context, *pb.JoinRequest) (*pb.JoinResponse, error) {
-	return &pb.JoinResponse{ClusterId: "c1"}, nil
+func (m memberSide) Join(context.Context, *peerpb.JoinRequest) (*peerpb.JoinResponse, error) {
+	return &peerpb.JoinResponse{ClusterId: "c1"}, nil
 }
 
 func (w *world) Save(_ context.Context, out io.Writer) error {
@@ -196,8 +197,8 @@ func (w *world) Restore(_ context.Context, in io.Reader) (uint64, error) {
 	return uint64(len(b)), err
 }
 
-func (w *world) Hello(context.Context, *pb.HelloRequest) (*pb.HelloResponse, error) {
-	return &pb.HelloResponse{NodeId: "n1"}, nil
+func (w *world) Hello(context.Context, *peerpb.HelloRequest) (*peerpb.HelloResponse, error) {
+	return &peerpb.HelloResponse{NodeId: "n1"}, nil
 }
 
 func (w *world) For(group string) (Holder, bool) {
@@ -207,32 +208,32 @@ func (w *world) For(group string) (Holder, bool) {
 	return h, ok
 }
 
-func (w *world) Drains() *pb.DrainsResponse {
+func (w *world) Drains() *peerpb.DrainsResponse {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return &pb.DrainsResponse{Drains: w.draining, Cancelled: w.cancelled}
+	return &peerpb.DrainsResponse{Drains: w.draining, Cancelled: w.cancelled}
 }
 
 type fakeHolder struct{ holds bool }
 
-func (h *fakeHolder) Canvass(context.Context, *pb.CanvassRequest) (*pb.CanvassResponse, error) {
-	return &pb.CanvassResponse{Present: true}, nil
+func (h *fakeHolder) Canvass(context.Context, *peerpb.CanvassRequest) (*peerpb.CanvassResponse, error) {
+	return &peerpb.CanvassResponse{Present: true}, nil
 }
 
-func (h *fakeHolder) Nominate(context.Context, *pb.NominateRequest) (*pb.NominateResponse, error) {
-	return &pb.NominateResponse{Consent: true}, nil
+func (h *fakeHolder) Nominate(context.Context, *peerpb.NominateRequest) (*peerpb.NominateResponse, error) {
+	return &peerpb.NominateResponse{Consent: true}, nil
 }
 
-func (h *fakeHolder) Granted(context.Context, *pb.GrantedRequest) (*pb.GrantedResponse, error) {
-	return &pb.GrantedResponse{}, nil
+func (h *fakeHolder) Granted(context.Context, *peerpb.GrantedRequest) (*peerpb.GrantedResponse, error) {
+	return &peerpb.GrantedResponse{}, nil
 }
 
-func (h *fakeHolder) Fence(context.Context, *pb.FenceRequest) (*pb.FenceResponse, error) {
-	return &pb.FenceResponse{Fenced: true}, nil
+func (h *fakeHolder) Fence(context.Context, *peerpb.FenceRequest) (*peerpb.FenceResponse, error) {
+	return &peerpb.FenceResponse{Fenced: true}, nil
 }
 
-func (h *fakeHolder) CancelDrain(context.Context, *pb.CancelDrainRequest) (*pb.CancelDrainResponse, error) {
-	return &pb.CancelDrainResponse{Serves: true}, nil
+func (h *fakeHolder) CancelDrain(context.Context, *peerpb.CancelDrainRequest) (*peerpb.CancelDrainResponse, error) {
+	return &peerpb.CancelDrainResponse{Serves: true}, nil
 }
 func (h *fakeHolder) Holds() bool { return h.holds }
 

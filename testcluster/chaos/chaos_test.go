@@ -17,10 +17,10 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/testutil/chaos/check"
+	"github.com/hastate/hastate/internal/testutil/chaos/mutant"
+	"github.com/hastate/hastate/internal/testutil/chaos/record"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/testcluster/chaos/check"
-	"github.com/hastate/hastate/testcluster/chaos/mutant"
-	"github.com/hastate/hastate/testcluster/chaos/record"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

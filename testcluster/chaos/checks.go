@@ -13,10 +13,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/testutil/chaos/check"
+	"github.com/hastate/hastate/internal/testutil/chaos/load"
+	"github.com/hastate/hastate/internal/testutil/chaos/record"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/testcluster/chaos/check"
-	"github.com/hastate/hastate/testcluster/chaos/load"
-	"github.com/hastate/hastate/testcluster/chaos/record"
 )
 
 // linearizeTimeout bounds the search for an order of one session's operations.

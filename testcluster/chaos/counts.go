@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/clock"
-	"github.com/hastate/hastate/testcluster/chaos/record"
-	"github.com/hastate/hastate/testcluster/chaos/rig"
+	"github.com/hastate/hastate/internal/testutil/chaos/record"
+	"github.com/hastate/hastate/internal/testutil/chaos/rig"
 )
 
 // countTime is how long a busy node may take to count a report that it has recorded.

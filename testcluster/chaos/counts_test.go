@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/clock"
-	"github.com/hastate/hastate/testcluster/chaos/record"
+	"github.com/hastate/hastate/internal/testutil/chaos/record"
 )
 
 func TestAccountsFor(t *testing.T) {

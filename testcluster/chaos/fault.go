@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hastate/hastate/testcluster/chaos/rig"
+	"github.com/hastate/hastate/internal/testutil/chaos/rig"
 )
 
 // fault is one way to break a cluster.

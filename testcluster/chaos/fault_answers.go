@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/testcluster/chaos/rig"
+	"github.com/hastate/hastate/internal/testutil/chaos/rig"
 )
 
 // lateSteps is in how many steps a delay grows: what is under way is held up by no

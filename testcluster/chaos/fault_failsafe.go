@@ -9,8 +9,8 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/hastate/hastate/internal/testutil/chaos/rig"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/testcluster/chaos/rig"
 )
 
 // failsafeFaults keep renewals from committing while the primary's node runs.

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/testcluster/chaos/rig"
-	"github.com/hastate/hastate/testcluster/chaos/serving"
+	"github.com/hastate/hastate/internal/testutil/chaos/rig"
+	"github.com/hastate/hastate/internal/testutil/chaos/serving"
 )
 
 const (

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/hastate/hastate/testcluster/chaos/rig"
+	"github.com/hastate/hastate/internal/testutil/chaos/rig"
 )
 
 const hostFamily = "host"

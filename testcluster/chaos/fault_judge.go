@@ -14,7 +14,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/testcluster/chaos/model"
+	"github.com/hastate/hastate/internal/testutil/chaos/model"
 )
 
 // exitFailed is the exit code of a node that ends with an error and has said it.

@@ -8,7 +8,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/hastate/hastate/testcluster/chaos/rig"
+	"github.com/hastate/hastate/internal/testutil/chaos/rig"
 )
 
 const modelFamily = "model"

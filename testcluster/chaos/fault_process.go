@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/testcluster/chaos/rig"
+	"github.com/hastate/hastate/internal/testutil/chaos/rig"
 )
 
 func processFaults() []fault {

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/testutil/chaos/rig"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/testcluster/chaos/rig"
 )
 
 // recoveryFaults run only when they are named: a recovery leaps the term, which spoils the count of

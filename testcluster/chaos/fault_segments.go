@@ -13,7 +13,7 @@ import (
 	"strings"
 
 	"github.com/hastate/hastate/internal/storage/logstore"
-	"github.com/hastate/hastate/testcluster/chaos/rig"
+	"github.com/hastate/hastate/internal/testutil/chaos/rig"
 )
 
 // How package seglog lays out its files, as far as damage is aimed: sectors that end

@@ -24,8 +24,8 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/storage/logstore"
-	"github.com/hastate/hastate/testcluster/chaos/model"
-	"github.com/hastate/hastate/testcluster/chaos/record"
+	"github.com/hastate/hastate/internal/testutil/chaos/model"
+	"github.com/hastate/hastate/internal/testutil/chaos/record"
 )
 
 // preallocated is a bbolt file with far more room than it uses, as a node's log.

@@ -15,14 +15,14 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/base/proc"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/testutil/chaos/check"
+	"github.com/hastate/hastate/internal/testutil/chaos/mutant"
+	"github.com/hastate/hastate/internal/testutil/chaos/record"
+	"github.com/hastate/hastate/internal/testutil/chaos/rig"
+	"github.com/hastate/hastate/internal/testutil/chaos/serving"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/testcluster/chaos/check"
-	"github.com/hastate/hastate/testcluster/chaos/mutant"
-	"github.com/hastate/hastate/testcluster/chaos/record"
-	"github.com/hastate/hastate/testcluster/chaos/rig"
-	"github.com/hastate/hastate/testcluster/chaos/serving"
 )
 
 // streamReport compares the clients' count of streams with the availability record.

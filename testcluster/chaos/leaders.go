@@ -12,7 +12,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/hastate/hastate/testcluster/chaos/record"
+	"github.com/hastate/hastate/internal/testutil/chaos/record"
 )
 
 // leading is what a node logs when it begins to lead a term. It is the only sign

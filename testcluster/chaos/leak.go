@@ -10,7 +10,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/hastate/hastate/testcluster/chaos/record"
+	"github.com/hastate/hastate/internal/testutil/chaos/record"
 )
 
 // sample is what a node used at one time.

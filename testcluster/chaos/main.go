@@ -20,10 +20,10 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/storage/logstore"
-	"github.com/hastate/hastate/testcluster/chaos/model"
-	"github.com/hastate/hastate/testcluster/chaos/mutant"
-	"github.com/hastate/hastate/testcluster/chaos/rig"
-	"github.com/hastate/hastate/testcluster/chaos/serving"
+	"github.com/hastate/hastate/internal/testutil/chaos/model"
+	"github.com/hastate/hastate/internal/testutil/chaos/mutant"
+	"github.com/hastate/hastate/internal/testutil/chaos/rig"
+	"github.com/hastate/hastate/internal/testutil/chaos/serving"
 )
 
 // checks are the names that a violation can have: docs/testing/chaos.md says what they mean.

@@ -17,8 +17,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/hastate/hastate/internal/process/proc"
-	"github.com/hastate/hastate/testcluster/chaos/mutant"
+	"github.com/hastate/hastate/internal/base/proc"
+	"github.com/hastate/hastate/internal/testutil/chaos/mutant"
 )
 
 // mutantsCommand runs the suite against each seeded bug, and prints a table: it

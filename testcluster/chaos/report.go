@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/testutil/chaos/record"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/testcluster/chaos/record"
 )
 
 // report is the JSON object that a run ends with.

@@ -16,10 +16,10 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/testutil/chaos/load"
+	"github.com/hastate/hastate/internal/testutil/chaos/mutant"
+	"github.com/hastate/hastate/internal/testutil/chaos/record"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/testcluster/chaos/load"
-	"github.com/hastate/hastate/testcluster/chaos/mutant"
-	"github.com/hastate/hastate/testcluster/chaos/record"
 )
 
 // run is one run of the suite.

@@ -19,9 +19,9 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/base/proc"
+	"github.com/hastate/hastate/internal/testutil/chaos/rig"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/testcluster/chaos/rig"
 )
 
 // askTimeout bounds one question to one node.

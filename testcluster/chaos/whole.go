@@ -17,9 +17,9 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/testutil/chaos/model"
+	"github.com/hastate/hastate/internal/testutil/chaos/rig"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/testcluster/chaos/model"
-	"github.com/hastate/hastate/testcluster/chaos/rig"
 )
 
 const (

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// The requests, where the fault interrupts each, and what its client must get. testcluster/gguf.Scripted
+// The requests, where the fault interrupts each, and what its client must get. internal/testutil/gguf.Scripted
 // describes the prompts and the responses.
 import * as sdks from "./sdks.js";
 

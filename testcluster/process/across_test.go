@@ -19,8 +19,8 @@ import (
 
 	"google.golang.org/protobuf/encoding/protojson"
 
+	"github.com/hastate/hastate/internal/base/proc"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/process/proc"
 	"github.com/hastate/hastate/internal/testutil/memdir"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )

@@ -17,8 +17,8 @@ import (
 	"testing"
 
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/internal/process/proc"
-	"github.com/hastate/hastate/testcluster/gguf"
+	"github.com/hastate/hastate/internal/base/proc"
+	"github.com/hastate/hastate/internal/testutil/gguf"
 )
 
 var agentsPython = flag.String("agents-python", "",

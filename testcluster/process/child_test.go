@@ -20,7 +20,7 @@ import (
 	"github.com/prometheus/procfs"
 
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/base/proc"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 

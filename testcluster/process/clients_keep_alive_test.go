@@ -20,7 +20,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/base/proc"
 )
 
 var sdkPrograms = flag.String("sdk-programs", "",

@@ -20,8 +20,8 @@ import (
 	"text/tabwriter"
 
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/internal/process/proc"
-	"github.com/hastate/hastate/testcluster/gguf"
+	"github.com/hastate/hastate/internal/base/proc"
+	"github.com/hastate/hastate/internal/testutil/gguf"
 )
 
 var nodejsPath = flag.String("nodejs", "", "Node.js program for TestClients; empty: the test is skipped")

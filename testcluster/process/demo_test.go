@@ -20,8 +20,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/internal/demo"
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/base/proc"
+	"github.com/hastate/hastate/internal/hanode/demo"
 )
 
 // scene is one run of the demo: where it keeps its things and how its processes

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/base/proc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

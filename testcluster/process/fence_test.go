@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/base/proc"
 )
 
 // fenced is a cluster with default settings, whose model servers are on loopback behind gates.

@@ -15,7 +15,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/base/proc"
 	"github.com/hastate/hastate/internal/testutil/memdir"
 )
 

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/base/proc"
 )
 
 // waits is what hactl says when it gets no answer for a while or asks again, also on a machine that

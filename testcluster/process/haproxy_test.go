@@ -18,7 +18,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/base/proc"
 )
 
 // TestHAProxy drives the example for HAProxy, which has no more than `option httpchk GET /primary`,

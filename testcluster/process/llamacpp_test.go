@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/testcluster/gguf"
+	"github.com/hastate/hastate/internal/testutil/gguf"
 )
 
 // llamaServerPath is the real thing.

@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/base/proc"
 	"github.com/hastate/hastate/internal/testutil/recording"
 )
 

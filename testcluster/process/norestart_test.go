@@ -19,7 +19,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/testcluster/gguf"
+	"github.com/hastate/hastate/internal/testutil/gguf"
 )
 
 var fenceRounds = flag.Int("fence-rounds", 10,

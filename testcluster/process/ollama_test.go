@@ -20,8 +20,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/process/proc"
-	"github.com/hastate/hastate/testcluster/gguf"
+	"github.com/hastate/hastate/internal/base/proc"
+	"github.com/hastate/hastate/internal/testutil/gguf"
 )
 
 // ollamaPath is the real thing.

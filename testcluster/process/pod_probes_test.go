@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/engine/adapter"
 )
 
 func awaitProbe(t *testing.T, h *host, path string, want int) {
@@ -67,10 +67,10 @@ func TestPodProbes_ColdStandbyStartsOnce(t *testing.T) {
 			)
 		},
 	)
-	primary, _ := suspendedStandbys(t, r, instance.StandbyCold, 0)
+	primary, _ := suspendedStandbys(t, r, adapter.StandbyCold, 0)
 	good, bad := r.but(primary)[0], r.but(primary)[1]
 	awaitProbe(t, good, "/readyz?start=true", http.StatusOK)
-	suspendedStandbys(t, r, instance.StandbyCold, 0)
+	suspendedStandbys(t, r, adapter.StandbyCold, 0)
 	awaitProbe(t, good, "/metrics/server", http.StatusOK)
 
 	if err := os.WriteFile(filepath.Join(dir, bad.id), nil, 0o600); err != nil {

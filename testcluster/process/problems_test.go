@@ -21,9 +21,9 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/hastate/hastate/internal/base/proc"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/health/problem"
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/status/problem"
 	"github.com/hastate/hastate/internal/testutil/memdir"
 )
 

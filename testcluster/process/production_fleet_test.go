@@ -15,7 +15,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/hastate/hastate/testcluster/gguf"
+	"github.com/hastate/hastate/internal/testutil/gguf"
 )
 
 const fleetFile = `hosts: [10.0.0.1, 10.0.0.2]

@@ -20,7 +20,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hastate/hastate/testcluster/gguf"
+	"github.com/hastate/hastate/internal/testutil/gguf"
 )
 
 var previousPackage = flag.String("previous-package", "",

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/testcluster/gguf"
+	"github.com/hastate/hastate/internal/testutil/gguf"
 )
 
 // slowLlamaServer gives a tiny model the load time of a small real one.

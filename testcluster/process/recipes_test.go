@@ -17,8 +17,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/hastate/hastate/internal/testutil/gguf"
 	"github.com/hastate/hastate/internal/testutil/memdir"
-	"github.com/hastate/hastate/testcluster/gguf"
 )
 
 var litellmDir = flag.String("litellm", "", "the directory with LiteLLM's packages, for TestRecipes")

@@ -14,7 +14,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/base/proc"
 )
 
 // oneServerFleet is a fleet of one host, whose files are installed by hand.

@@ -19,7 +19,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/base/proc"
 )
 
 var (

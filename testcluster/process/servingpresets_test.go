@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -21,12 +21,12 @@ const (
 	// they are asked may have to wait for a long prompt, and for a wave.
 	canaryEvery, stallIdle, canaries, wave = time.Second, 2500 * time.Millisecond, 2, 1500 * time.Millisecond
 	// byCanary is after what time at the latest canaries have found that an engine hangs: see
-	// package verdict.
+	// package tracker.
 	byCanary = canaryEvery + canaries*stallIdle + stallIdle/4
 	// interval and timeout are those of looks, and byLook after what time a server is DOWN that
 	// answers none.
 	interval, timeout = 100 * time.Millisecond, time.Second
-	byLook            = instance.DefaultFailAfter * (interval + timeout)
+	byLook            = adapter.DefaultFailAfter * (interval + timeout)
 	// detour is what a failover may take besides.
 	detour = time.Second
 )
@@ -169,7 +169,7 @@ var dialects = []dialect{
 	},
 	{preset: "openai", node: blindly, path: completions, body: completion, hang: byCanary, idle: byCanary, waits: true},
 	{ // of a mere health URL nothing is known but the answer
-		preset: instance.KindHTTP,
+		preset: adapter.KindHTTP,
 		plays:  "vllm",
 		with:   []string{"-options", "enable-sleep-mode"},
 		path:   completions,
@@ -182,14 +182,14 @@ var dialects = []dialect{
 // arguments are those of 'hanode run': how the engine is watched, and the engine itself.
 func (d dialect) arguments(api, control, metrics, management string) []string {
 	target := "http://" + api
-	if d.preset == instance.KindHTTP {
+	if d.preset == adapter.KindHTTP {
 		target += "/health"
 	}
 	args := []string{
 		"--instance-kind", d.preset, "--instance-target", target, "--instance-address", api,
 		"--instance-interval", interval.String(), "--instance-timeout", timeout.String(),
 	}
-	if d.preset != instance.KindHTTP {
+	if d.preset != adapter.KindHTTP {
 		args = append(args,
 			"--instance-stall-decode", stallDecode.String(), "--instance-stall-prefill", stallPrefill.String(),
 			"--instance-stall-idle", stallIdle.String(), "--instance-canary-interval", canaryEvery.String(),

@@ -20,10 +20,10 @@ import (
 
 	"google.golang.org/protobuf/encoding/protojson"
 
+	"github.com/hastate/hastate/internal/base/proc"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/primary/spare"
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/status/problem"
 	"github.com/hastate/hastate/internal/testutil/memdir"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )

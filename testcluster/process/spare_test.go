@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/status/problem"
 )
 
 // A rollout passes over a spare, which then tries the new version. One that cannot start is no

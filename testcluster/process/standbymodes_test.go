@@ -13,11 +13,11 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/engine/adapter"
 )
 
 // suspendedStandbys waits until both standbys are suspended, eligible and no problem in status.
-func suspendedStandbys(t *testing.T, r *realServers, mode instance.Standby, above uint64) (*host, uint64) {
+func suspendedStandbys(t *testing.T, r *realServers, mode adapter.Standby, above uint64) (*host, uint64) {
 	t.Helper()
 	primary, epoch := r.primary(t, r.hosts[0], above)
 	ctl := hactl{t, []string{"--endpoints", strings.Join(r.endpoints(), ",")}}
@@ -25,8 +25,8 @@ func suspendedStandbys(t *testing.T, r *realServers, mode instance.Standby, abov
 		all := r.instances(t)
 		for _, h := range r.but(primary) {
 			running, code := len(r.processes(h)) > 0, roleStatus(h, "/standby")
-			if instance.Suspended(all[h.id]) != mode ||
-				running != (mode == instance.StandbySleep) ||
+			if adapter.Suspended(all[h.id]) != mode ||
+				running != (mode == adapter.StandbySleep) ||
 				code != http.StatusOK {
 				return fmt.Errorf("%s: %v, running: %v, /standby: %d", h.id, all[h.id], running, code)
 			}
@@ -49,7 +49,7 @@ func suspendedStandbys(t *testing.T, r *realServers, mode instance.Standby, abov
 
 // moveAmongSuspended runs a switchover and a failover, and checks that a client is served after
 // each.
-func moveAmongSuspended(t *testing.T, r *realServers, mode instance.Standby) {
+func moveAmongSuspended(t *testing.T, r *realServers, mode adapter.Standby) {
 	served := func() {
 		t.Helper()
 		if s := r.speak(within(t), r.hosts[0], 20, nil); s.err != nil || !s.done || s.pieces < 2 {
@@ -87,9 +87,9 @@ func fakeCommand(t *testing.T, dialect, address string, args ...string) []string
 
 func TestStandbyModes(t *testing.T) {
 	t.Parallel()
-	for mode, args := range map[instance.Standby][]string{
-		instance.StandbySleep: {"-options", "enable-sleep-mode"},
-		instance.StandbyCold:  {"-load-time", "500ms"},
+	for mode, args := range map[adapter.Standby][]string{
+		adapter.StandbySleep: {"-options", "enable-sleep-mode"},
+		adapter.StandbyCold:  {"-load-time", "500ms"},
 	} {
 		t.Run(string(mode), func(t *testing.T) {
 			t.Parallel()
@@ -124,7 +124,7 @@ func TestColdStandbyFailsToStart(t *testing.T) {
 			)
 		},
 	)
-	primary, epoch := suspendedStandbys(t, r, instance.StandbyCold, 0)
+	primary, epoch := suspendedStandbys(t, r, adapter.StandbyCold, 0)
 	if err := os.WriteFile(broken, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -139,7 +139,7 @@ func TestColdStandbyFailsToStart(t *testing.T) {
 	eventually(t, "a stopped standby whose failure is in status", func() error {
 		st, err := standby.status(within(t))
 		in := r.instances(t)[standby.id]
-		if instance.Suspended(in) == "" || !strings.Contains(fmt.Sprint(st.GetProblems()), "exit code 3") {
+		if adapter.Suspended(in) == "" || !strings.Contains(fmt.Sprint(st.GetProblems()), "exit code 3") {
 			return fmt.Errorf("%v, %v, %w", in, st.GetProblems(), err)
 		}
 		return nil
@@ -166,7 +166,7 @@ func TestColdStandbyRollout(t *testing.T) {
 				m := in.GetModel()
 				if m.GetVersion() != version ||
 					m.GetDigest() == "" ||
-					(instance.Suspended(in) == "") != (id == primary.id) {
+					(adapter.Suspended(in) == "") != (id == primary.id) {
 					return fmt.Errorf("%v", in)
 				}
 			}
@@ -185,5 +185,5 @@ func TestLlamaCold(t *testing.T) {
 	l := startLlamas(t, []string{"llama-server"}, func(folder string) []string {
 		return []string{"--model", filepath.Join(folder, realModel+".gguf"), "--alias", realModel}
 	}, "--instance-standby", "cold")
-	moveAmongSuspended(t, l.realServers, instance.StandbyCold)
+	moveAmongSuspended(t, l.realServers, adapter.StandbyCold)
 }

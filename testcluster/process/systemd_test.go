@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/base/proc"
 )
 
 // A first node has no quorum, and its model server never gets ready. systemd must hear that it has

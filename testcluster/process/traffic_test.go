@@ -13,8 +13,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/hastate/hastate/internal/testutil/traffic"
 	"github.com/hastate/hastate/internal/testutil/wait"
-	"github.com/hastate/hastate/testcluster/traffic"
 )
 
 // What TestTraffic and TestTraffic_Rollouts do. Without flags they are small; `make test-traffic`

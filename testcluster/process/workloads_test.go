@@ -22,8 +22,8 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"github.com/hastate/hastate/internal/process/proc"
-	"github.com/hastate/hastate/testcluster/gguf"
+	"github.com/hastate/hastate/internal/base/proc"
+	"github.com/hastate/hastate/internal/testutil/gguf"
 )
 
 var (

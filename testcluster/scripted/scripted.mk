@@ -24,7 +24,7 @@ test-parsers: ## the commands that hactl init writes, in the argument parsers of
 	@vllm=$$($(call server_env,vllm,$(VLLM_ENV))) && sglang=$$($(call server_env,sglang,$(SGLANG_ENV))) && \
 		add() { [ -d "$(OLD_PARSERS)/$$1" ] || "$$vllm/bin/python" -m uv pip install --quiet --system-certs --no-deps --python "$$vllm/bin/python" --target "$(OLD_PARSERS)/$$1" $$2; } && \
 		add vllm 'vllm==0.10.2 diskcache==5.6.3' && add sglang sglang==0.5.2 && \
-		go test -count=1 -v -exec $(abspath $(SCRIPTED))/isolated.sh -run '^TestRealParsers$$' ./internal/cluster/provision \
+		go test -count=1 -v -exec $(abspath $(SCRIPTED))/isolated.sh -run '^TestRealParsers$$' ./internal/fleet/provision \
 			-args -vllm-env "$$vllm" -sglang-env "$$sglang" -old-parsers "$(OLD_PARSERS)"
 
 APPLICATIONS := testcluster/applications

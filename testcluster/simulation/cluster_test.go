@@ -15,13 +15,12 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/resume"
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/sockets"
-	"github.com/hastate/hastate/internal/process/serverkept"
-	"github.com/hastate/hastate/internal/process/sharedcount"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/reload"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -44,7 +43,7 @@ type cluster struct {
 
 	// state guards the fields below, and those of the nodes.
 	state   sync.Mutex
-	primary gate.Primary
+	primary proxy.Primary
 	// leaseEndedAt is when the last primary lost its lease.
 	leaseEndedAt time.Time
 	noQuorum     bool
@@ -63,11 +62,11 @@ type node struct {
 	// peers has the address of each node, as seen from here.
 	peers map[string]string
 
-	gate     *gate.Gate
-	reloader *gate.Reloader
+	gate     *proxy.Gate
+	reloader *proxy.Reloader
 	port     *sharedPort
 	// status is the latest from the health checks of its server.
-	status instance.Status
+	status adapter.Status
 	// model is the version that the server had then.
 	model string
 	// record is what it has told the cluster of that status.
@@ -79,10 +78,10 @@ type node struct {
 }
 
 // initSettings are those that "hactl init" writes for a fleet with one model.
-func (c *cluster) initSettings() gate.Settings {
-	keys, err := gate.OpenAPIKeys(c.keysFile)
+func (c *cluster) initSettings() proxy.Settings {
+	keys, err := proxy.OpenAPIKeys(c.keysFile)
 	must(err)
-	return gate.Settings{
+	return proxy.Settings{
 		Group:             group,
 		APIKeys:           keys,
 		Protect:           true,
@@ -90,7 +89,7 @@ func (c *cluster) initSettings() gate.Settings {
 		Resume:            resume.Always,
 		StreamText:        true,
 		Warm:              true,
-		Balance:           gate.BalanceSpread,
+		Balance:           proxy.BalanceSpread,
 	}
 }
 
@@ -100,7 +99,7 @@ func openCluster(r *run, keysFile string) *cluster {
 		keysFile: keysFile,
 		byName:   map[string]*node{},
 		changed:  make(chan struct{}),
-		primary:  gate.Primary{Exists: true},
+		primary:  proxy.Primary{Exists: true},
 	}
 	for i := range len(r.hosts) + 1 {
 		n, host := &node{cluster: c, server: -1, model: "m:v1"}, 100
@@ -170,7 +169,7 @@ func (c *cluster) logger(name string) *slog.Logger {
 
 func (n *node) startGate() {
 	c := n.cluster
-	cfg := gate.Config{
+	cfg := proxy.Config{
 		Settings:   c.initSettings(),
 		Node:       n.name,
 		Cluster:    n,
@@ -183,7 +182,7 @@ func (n *node) startGate() {
 		Model:      func(_, name string) string { return get(c, &c.find(name).model) },
 	}
 	if n.server >= 0 {
-		in := gate.Instance{
+		in := proxy.Instance{
 			Group:            group,
 			Address:          c.engines[n.server].address.String(),
 			Kind:             c.engine.kind.preset(),
@@ -200,16 +199,16 @@ func (n *node) startGate() {
 		if c.engine.declared {
 			in.Capacity = c.engine.slots
 		}
-		cfg.Instances = []gate.Instance{in}
+		cfg.Instances = []proxy.Instance{in}
 	}
-	g, err := gate.New(cfg)
+	g, err := proxy.New(cfg)
 	must(err)
-	reloader, port := gate.NewReloader(g), newSharedPort(n.listener.Addr())
+	reloader, port := proxy.NewReloader(g), newSharedPort(n.listener.Addr())
 	c.update(func() { n.gate, n.reloader, n.port = g, reloader, port })
-	counts, err := sharedcount.Open(n.countsFile)
+	counts, err := reload.OpenCounts(n.countsFile)
 	must(err)
 	c.tasks.Go(func() {
-		must(g.Run(sharedcount.NewContext(c.ctx, counts), port))
+		must(g.Run(reload.WithCounts(c.ctx, counts), port))
 		must(counts.Close())
 	})
 }
@@ -265,7 +264,7 @@ func (c *cluster) elect() {
 		standbys := c.nodes[0].Standbys(group)
 		if quorum && len(standbys) > 0 && time.Since(get(c, &c.leaseEndedAt)) >= electionTime {
 			c.update(func() {
-				c.primary = gate.Primary{Node: standbys[0], Holder: standbys[0], Epoch: p.Epoch + 1, Exists: true}
+				c.primary = proxy.Primary{Node: standbys[0], Holder: standbys[0], Epoch: p.Epoch + 1, Exists: true}
 			})
 		}
 	}
@@ -289,7 +288,7 @@ func (n *node) endLease(epoch uint64) {
 	get(n.cluster, &n.gate).RoleChanged(group, true)
 }
 
-func (n *node) Primary(string) gate.Primary {
+func (n *node) Primary(string) proxy.Primary {
 	p := get(n.cluster, &n.primary)
 	p.Starting = p.Node == "" && n.expectsServer()
 	p.Restarting = p.Node == "" && n.expectsRestart()
@@ -317,17 +316,17 @@ func (n *node) Standbys(string) []string {
 	return slices.DeleteFunc(n.members(group), func(name string) bool { return name == primary || !n.ready(name) })
 }
 
-func (n *node) Peer(name string) (gate.Peer, bool) {
+func (n *node) Peer(name string) (proxy.Peer, bool) {
 	if name == "" || get(n.cluster, &n.find(name).gate) == nil {
-		return gate.Peer{}, false
+		return proxy.Peer{}, false
 	}
-	return gate.Peer{Address: n.peers[name], Pass: get(n.cluster, &n.find(name).gate).Pass()}, true
+	return proxy.Peer{Address: n.peers[name], Pass: get(n.cluster, &n.find(name).gate).Pass()}, true
 }
 
-func (c *cluster) peersAt(addresses map[string]string) map[string]gate.Peer {
-	peers := map[string]gate.Peer{}
+func (c *cluster) peersAt(addresses map[string]string) map[string]proxy.Peer {
+	peers := map[string]proxy.Peer{}
 	for _, n := range c.nodes {
-		peers[n.name] = gate.Peer{Address: addresses[n.name], Pass: get(c, &n.gate).Pass()}
+		peers[n.name] = proxy.Peer{Address: addresses[n.name], Pass: get(c, &n.gate).Pass()}
 	}
 	return peers
 }
@@ -337,7 +336,7 @@ func (c *cluster) startAppGate(index int) (address string) {
 		return ""
 	}
 	name, at := fmt.Sprint("app", index), c.sites[index]
-	a, err := gate.NewAppGate(gate.AppConfig{ID: name, Logger: c.logger(name)})
+	a, err := proxy.NewAppGate(proxy.AppConfig{ID: name, Logger: c.logger(name)})
 	must(err)
 	l, err := sockets.Listen("127.0.0.1:0")
 	must(err)
@@ -384,12 +383,12 @@ func (c *cluster) withdraw(server int) (restore func()) {
 func (c *cluster) reload(server int) {
 	n := c.nodes[server]
 	old := get(c, &n.reloader)
-	if old.Quiesce(serverkept.With(c.ctx), func(string) time.Duration { return drainTimeout }, false) != nil {
+	if old.Quiesce(reload.WithServersKept(c.ctx), func(string) time.Duration { return drainTimeout }, false) != nil {
 		return
 	}
 	oldGate := get(c, &n.gate)
 	n.startGate()
-	routes := func() *gate.RoutingTable { return get(c, &n.reloader).Table([]string{group}, c.peersAt(n.peers)) }
+	routes := func() *proxy.RoutingTable { return get(c, &n.reloader).Table([]string{group}, c.peersAt(n.peers)) }
 	old.Follow(routes())
 	oldGate.Withdraw(expired(), group)
 	c.tasks.Go(func() { _ = old.Retire(c.ctx, routes) })

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/hastate/hastate/instance/evidence"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/engine/evidence"
 )
 
 const slowdownFactor = 20

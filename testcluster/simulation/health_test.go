@@ -8,12 +8,12 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hastate/hastate/gate"
-	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/instance/evidence"
-	"github.com/hastate/hastate/internal/health/tracker"
-	"github.com/hastate/hastate/internal/health/usable"
-	"github.com/hastate/hastate/internal/process/child"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/engine/child"
+	"github.com/hastate/hastate/internal/engine/evidence"
+	"github.com/hastate/hastate/internal/engine/tracker"
+	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/status/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -21,11 +21,11 @@ import (
 // server, as package child does.
 func (n *node) superviseServer() {
 	e := n.engines[n.server]
-	cfg := instance.Config{
+	cfg := adapter.Config{
 		Kind:   n.engine.kind.preset(),
 		Target: "http://" + e.address.String(),
-		Fence:  instance.FenceGate,
-		Canary: instance.Canary{Blind: n.engine.kind != vllmServer},
+		Fence:  adapter.FenceGate,
+		Canary: adapter.Canary{Blind: n.engine.kind != vllmServer},
 		Work:   n.work,
 		Logger: n.logger(n.name),
 	}
@@ -34,14 +34,14 @@ func (n *node) superviseServer() {
 		cfg.Canary.Path = embeddingsPath
 		cfg.Canary.Body = `{"input":"a"}`
 	}
-	server, err := instance.Open(cfg)
+	server, err := adapter.Open(cfg)
 	must(err)
 	n.change(func() { n.cleanup = append(n.cleanup, func() { _ = server.Close() }) })
 	n.tasks.Go(func() { n.followRole(server) })
 
 	for n.ctx.Err() == nil {
 		n.watchProcess(server, tracker.NewWatchdog(cfg.Stall.Prefill))
-		n.publish(instance.Status{
+		n.publish(adapter.Status{
 			State:  pb.InstanceState_INSTANCE_STATE_DOWN,
 			Gone:   true,
 			Reason: "the model server was restarted",
@@ -52,7 +52,7 @@ func (n *node) superviseServer() {
 }
 
 // watchProcess returns when the server's current process has exited, or the run ends.
-func (n *node) watchProcess(server instance.Instance, dog tracker.Watchdog) {
+func (n *node) watchProcess(server adapter.Instance, dog tracker.Watchdog) {
 	exited := n.engines[n.server].process()
 	ctx, cancel := context.WithCancel(n.ctx)
 	var watching sync.WaitGroup
@@ -60,7 +60,7 @@ func (n *node) watchProcess(server instance.Instance, dog tracker.Watchdog) {
 	defer cancel()
 
 	watching.Go(func() {
-		_ = server.Watch(ctx, func(status instance.Status) {
+		_ = server.Watch(ctx, func(status adapter.Status) {
 			select {
 			case <-exited: // the status is about a process that is gone
 			default:
@@ -75,7 +75,7 @@ func (n *node) watchProcess(server instance.Instance, dog tracker.Watchdog) {
 }
 
 // handleStatus does what the holder and the server's parent process do with a status.
-func (n *node) handleStatus(status instance.Status, dog *tracker.Watchdog) {
+func (n *node) handleStatus(status adapter.Status, dog *tracker.Watchdog) {
 	epoch, isPrimary := n.lease()
 	if !isPrimary {
 		status.Role = pb.Role_ROLE_STANDBY // also for a process that no promotion has reached
@@ -126,13 +126,13 @@ func (n *node) countKill() (crashLoops bool) {
 	return true
 }
 
-func failed(status instance.Status) bool {
+func failed(status adapter.Status) bool {
 	return status.State == pb.InstanceState_INSTANCE_STATE_DOWN ||
 		status.State == pb.InstanceState_INSTANCE_STATE_FAILED
 }
 
 // publish shows a status to the node's gate, and to the cluster if that has a quorum.
-func (n *node) publish(status instance.Status) {
+func (n *node) publish(status adapter.Status) {
 	e := n.engines[n.server]
 	var model string
 	e.change(func() { model = e.version })
@@ -156,19 +156,19 @@ func (n *node) publish(status instance.Status) {
 }
 
 // followRole promotes the server when its node gets the lease, and demotes it when that ends.
-func (n *node) followRole(server instance.Instance) {
+func (n *node) followRole(server adapter.Instance) {
 	var promoted uint64 // the epoch, or 0
 	for n.ctx.Err() == nil {
 		changed := get(n.cluster, &n.changed)
 		epoch, isPrimary := n.lease()
 		if promoted != 0 && (!isPrimary || epoch != promoted) {
-			_ = server.Demote(n.ctx, instance.Demotion{Epoch: promoted}) // the gate is the fence
+			_ = server.Demote(n.ctx, adapter.Demotion{Epoch: promoted}) // the gate is the fence
 			promoted = 0
 		}
 		if isPrimary && promoted == 0 {
 			promoted = epoch
 			n.tasks.Go(func() {
-				if _, err := server.Promote(n.ctx, instance.Promotion{Epoch: epoch}); err != nil {
+				if _, err := server.Promote(n.ctx, adapter.Promotion{Epoch: epoch}); err != nil {
 					n.note(logLine, "%s: %v", n.name, err)
 					n.endLease(epoch)
 				}
@@ -181,23 +181,23 @@ func (n *node) followRole(server instance.Instance) {
 	}
 }
 
-// work implements instance.Config.Work.
+// work implements adapter.Config.Work.
 func (n *node) work() evidence.Work {
 	work := get(n.cluster, &n.gate).Work(group)
 	work.CPU = n.engines[n.server].cpu()
 	work.Replaceable = evidence.ConditionFunc(func() bool {
 		records := slices.DeleteFunc(n.records(), func(record *pb.Instance) bool { return record.GetGroup() != group })
 		inContact := func(other string) bool { return n.answers(n.name) && n.answers(other) }
-		return usable.OtherServes(records, n.name, inContact)
+		return condition.OtherServes(records, n.name, inContact)
 	})
 	return work
 }
 
-// instanceStatus implements gate.Instance.Status.
-func (n *node) instanceStatus() gate.InstanceStatus {
+// instanceStatus implements proxy.Instance.Status.
+func (n *node) instanceStatus() proxy.InstanceStatus {
 	status := get(n.cluster, &n.status)
 	model := get(n.cluster, &n.model)
-	return gate.InstanceStatus{
+	return proxy.InstanceStatus{
 		Model:     model,
 		Incoming:  model != "m:v1",
 		Failed:    failed(status),

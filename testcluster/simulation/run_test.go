@@ -152,7 +152,7 @@ func (r *run) inject(f fault, a access) {
 		e.change(func() { e.slots = 2 })
 		r.sleepUntil(f.at + f.length)
 		e.change(func() { e.slots = r.engine.slots })
-	case reload:
+	case reloaded:
 		e.change(func() { e.draining = true })
 		a.reload(f.server)
 		e.change(func() { e.draining, e.since = false, time.Now() })

@@ -167,9 +167,9 @@ type fault struct {
 }
 
 const (
-	crash, hangEngine, hangHost = "crashes", "has a hung engine", "loses its host"
-	slowSpell, reload, rollout  = "is short of cache", "is reloaded", "starts a rollout"
-	lostQuorum                  = "loses the quorum"
+	crash, hangEngine, hangHost  = "crashes", "has a hung engine", "loses its host"
+	slowSpell, reloaded, rollout = "is short of cache", "is reloaded", "starts a rollout"
+	lostQuorum                   = "loses the quorum"
 
 	hangRank = "has one hung engine of several"
 	freeze   = "is frozen"

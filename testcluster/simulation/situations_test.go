@@ -275,7 +275,7 @@ func drawSlowSpell(sc *scenario, d dice, f fault) {
 
 func drawReload(sc *scenario, d dice, f fault) {
 	sc.drawClients(d)
-	sc.plant(f, reload)
+	sc.plant(f, reloaded)
 }
 
 func drawRollout(sc *scenario, d dice, f fault) {

@@ -9,11 +9,12 @@ import (
 	"slices"
 	"time"
 
-	"github.com/hastate/hastate/gate"
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/health/usable"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/spare"
+	"github.com/hastate/hastate/internal/status/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -107,7 +108,7 @@ type gpu struct {
 
 // spareServer is what a real controller runs. cluster.state guards its fields.
 type spareServer struct {
-	instance.Instance
+	adapter.Instance
 	*cluster
 	name, group string
 	gpu         *gpu
@@ -207,9 +208,9 @@ func (e *engine) vacate() {
 	e.stop()
 }
 
-func (p *spareServer) Watch(ctx context.Context, report func(instance.Status)) error {
+func (p *spareServer) Watch(ctx context.Context, report func(adapter.Status)) error {
 	for retry.Sleep(ctx, healthInterval) == nil {
-		status := instance.Status{State: pb.InstanceState_INSTANCE_STATE_DOWN}
+		status := adapter.Status{State: pb.InstanceState_INSTANCE_STATE_DOWN}
 		switch {
 		case get(p.cluster, &p.runs) && !get(p.cluster, &p.awake):
 			status.State = pb.InstanceState_INSTANCE_STATE_WARM
@@ -243,7 +244,7 @@ func (p *spareServer) drain(ctx context.Context, hurry func() bool) error {
 			primary, standbys := get(p.cluster, &p.primary), p.node.Standbys(group)
 			if primary.Node == p.name && len(standbys) > 0 && !p.runsLeased() {
 				p.update(func() {
-					p.primary = gate.Primary{
+					p.primary = proxy.Primary{
 						Node:   standbys[0],
 						Holder: standbys[0],
 						Epoch:  primary.Epoch + 1,
@@ -311,7 +312,7 @@ func (c *cluster) runSpares() {
 		c.tasks.Go(func() { p.observer.Run(c.ctx, p.controller.Status) })
 		c.tasks.Go(func() { p.controller.Run(c.ctx) })
 		c.tasks.Go(func() {
-			_ = p.controller.Watch(c.ctx, func(s instance.Status) {
+			_ = p.controller.Watch(c.ctx, func(s adapter.Status) {
 				old := get(c, &p.record)
 				if !get(c, &c.noQuorum) && (old.GetState() != s.State || old.GetReason() != s.Reason) {
 					c.note(noJob, "%s: %s", p.name, s.Reason)
@@ -359,7 +360,7 @@ func (c *cluster) queued() bool {
 // expectsServer is what a node makes of the spares' records.
 func (c *cluster) expectsServer() bool {
 	return !get(c, &c.noQuorum) && slices.ContainsFunc(c.records(), func(record *pb.Instance) bool {
-		warmsUp := usable.WarmsUp(record) && c.answers(record.GetNodeId())
+		warmsUp := condition.WarmsUp(record) && c.answers(record.GetNodeId())
 		return record.GetGroup() == group && (warmsUp || spare.Expects(spare.StateOf(record)))
 	})
 }
@@ -401,12 +402,12 @@ func (c *cluster) answers(name string) (answers bool) {
 	return !lost
 }
 
-func (c *cluster) canvass(ctx context.Context, name string, _ *pb.CanvassRequest) (*pb.CanvassResponse, error) {
+func (c *cluster) canvass(ctx context.Context, name string, _ *peerpb.CanvassRequest) (*peerpb.CanvassResponse, error) {
 	if !c.answers(name) {
 		<-ctx.Done()
 		return nil, errors.New("no response")
 	}
-	r := &pb.CanvassResponse{State: pb.InstanceState_INSTANCE_STATE_READY}
+	r := &peerpb.CanvassResponse{State: pb.InstanceState_INSTANCE_STATE_READY}
 	if i := slices.IndexFunc(c.spareServers, func(p *spareServer) bool { return p.name == name }); i >= 0 {
 		r.Spare = c.spareServers[i].controller.Status()
 	}

@@ -21,8 +21,8 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/testutil/chaos/rig"
 	"github.com/hastate/hastate/node"
-	"github.com/hastate/hastate/testcluster/chaos/rig"
 )
 
 const (

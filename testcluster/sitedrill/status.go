@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/hastate/hastate/internal/testutil/chaos/rig"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/testcluster/chaos/rig"
 )
 
 // awaitStatus polls one node until its status is as wanted.

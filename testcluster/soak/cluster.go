@@ -12,7 +12,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/base/proc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -17,8 +17,8 @@ import (
 
 	"github.com/tidwall/gjson"
 
-	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/internal/gate/proxy"
 )
 
 // answer is what a client makes of a stream in any API.
@@ -132,12 +132,12 @@ func (r *relay) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 // oneNode is a cluster whose only node is always the primary.
 type oneNode struct{}
 
-func (oneNode) Primary(string) gate.Primary {
-	return gate.Primary{Node: "n1", Holder: "n1", Epoch: 1, Exists: true}
+func (oneNode) Primary(string) proxy.Primary {
+	return proxy.Primary{Node: "n1", Holder: "n1", Epoch: 1, Exists: true}
 }
-func (oneNode) Standbys(string) []string      { return nil }
-func (oneNode) Peer(string) (gate.Peer, bool) { return gate.Peer{}, false }
-func (oneNode) Changed() <-chan struct{}      { return nil }
+func (oneNode) Standbys(string) []string       { return nil }
+func (oneNode) Peer(string) (proxy.Peer, bool) { return proxy.Peer{}, false }
+func (oneNode) Changed() <-chan struct{}       { return nil }
 
 // startRelay also starts the gate.
 func startRelay(t *testing.T, kind string, server post, mode resume.Mode) *relay {
@@ -145,13 +145,13 @@ func startRelay(t *testing.T, kind string, server post, mode resume.Mode) *relay
 	r := &relay{server: server}
 	front := httptest.NewServer(r)
 	t.Cleanup(front.Close)
-	g := must(gate.New(gate.Config{
-		Settings: gate.Settings{Group: "g", Resume: mode},
+	g := must(proxy.New(proxy.Config{
+		Settings: proxy.Settings{Group: "g", Resume: mode},
 		Node:     "n1",
 		Cluster:  oneNode{},
 		Logger:   slog.New(slog.DiscardHandler),
 		Kind:     func(string) string { return kind },
-		Instances: []gate.Instance{{
+		Instances: []proxy.Instance{{
 			Group:   "g",
 			Address: front.Listener.Addr().String(),
 			Lease:   func() (uint64, bool) { return 1, true },

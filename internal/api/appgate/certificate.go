@@ -5,7 +5,7 @@ package appgate
 import (
 	"crypto/x509"
 
-	"github.com/hastate/hastate/internal/security/expiry"
+	"github.com/hastate/hastate/internal/security/auth"
 )
 
 // certificate returns the gate's current certificate, or nil.
@@ -16,14 +16,14 @@ func (f *follower) certificate() *x509.Certificate {
 	return f.cfg.Certificate()
 }
 
-// Expired is for gate.AppConfig.Certificate. While a member responds, it returns nil, because this
+// Expired is for proxy.AppConfig.Certificate. While a member responds, it returns nil, because this
 // host's clock may be ahead.
 func (f *follower) Expired() error {
 	cert := f.certificate()
 	if cert == nil {
 		return nil
 	}
-	err := expiry.Check(cert)
+	err := auth.CheckExpiry(cert)
 	if err == nil {
 		return nil
 	}

@@ -6,7 +6,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/input"
-	"github.com/hastate/hastate/internal/primary/traffic"
+	"github.com/hastate/hastate/internal/gate/traffic"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -14,7 +15,7 @@ import (
 const maxRemembered = 1 << 16
 
 // OnReport is called before a node counts a report. Only the chaos build sets it, at its start.
-var OnReport = func(*pb.ReportAppGateRequest) {}
+var OnReport = func(*peerpb.ReportAppGateRequest) {}
 
 // countedReports remembers the reports that a gate may still send again.
 type countedReports struct {
@@ -45,7 +46,7 @@ func (c *countedReports) add(id reportID) bool {
 }
 
 // count adds a report's requests to this node's, unless it has done so before.
-func (s *Server) count(from *pb.AppGateStatus, req *pb.ReportAppGateRequest) {
+func (s *Server) count(from *pb.AppGateStatus, req *peerpb.ReportAppGateRequest) {
 	if len(req.GetCounts())+len(req.GetMetrics()) == 0 {
 		return
 	}

@@ -19,10 +19,10 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/sockets"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
 const (
@@ -51,8 +51,8 @@ type member struct {
 	// err is why the last watch ended, until another succeeds.
 	err error
 	// table and client are set while it responds. changed is when the table arrived.
-	table   *gate.AppTable
-	client  pb.AppGateServiceClient
+	table   *proxy.AppTable
+	client  peerpb.AppGateServiceClient
 	changed time.Time
 }
 
@@ -64,7 +64,7 @@ func (m *member) host() string {
 // follower keeps a gate's table current.
 type follower struct {
 	cfg  Config
-	gate *gate.AppGate
+	gate *proxy.AppGate
 	// giveUp ends a gate that cannot start.
 	giveUp context.CancelCauseFunc
 
@@ -72,7 +72,7 @@ type follower struct {
 	mu      sync.Mutex
 	members []*member
 	// source is the table whose settings are in use.
-	source *gate.AppTable
+	source *proxy.AppTable
 	// appeared has the value of updates at which each of the cluster's groups was first seen.
 	appeared map[string]int
 	updates  int
@@ -173,7 +173,7 @@ func (f *follower) watch(ctx context.Context, m *member, w *watcher) error {
 		return err
 	}
 	defer func() { _ = conn.Close() }()
-	client := pb.NewAppGateServiceClient(conn)
+	client := peerpb.NewAppGateServiceClient(conn)
 	version := ""
 	leaderless := 0
 	for leaderless < w.patience {
@@ -181,7 +181,7 @@ func (f *follower) watch(ctx context.Context, m *member, w *watcher) error {
 			return nil
 		}
 		poll, cancel := context.WithTimeout(ctx, pollTimeout)
-		res, err := client.GetRoutes(poll, &pb.GetRoutesRequest{KnownVersion: version})
+		res, err := client.GetRoutes(poll, &peerpb.GetRoutesRequest{KnownVersion: version})
 		cancel()
 		if err == nil && res.GetVersion() != version {
 			version = res.GetVersion()
@@ -221,11 +221,11 @@ func explain(err error) error {
 }
 
 // update takes a member's new table.
-func (f *follower) update(m *member, client pb.AppGateServiceClient, res *pb.GetRoutesResponse) error {
+func (f *follower) update(m *member, client peerpb.AppGateServiceClient, res *peerpb.GetRoutesResponse) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.learn(res.GetMembers(), false)
-	table := &gate.AppTable{}
+	table := &proxy.AppTable{}
 	if len(res.GetTable()) == 0 {
 		return errors.New("it has no gate (--gate-listen)")
 	}

@@ -8,21 +8,21 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/internal/gate/proxy"
 )
 
 func TestLogFailure_WarnsOnlyIfTheOperatorMustAct(t *testing.T) {
 	for name, c := range map[string]struct {
 		err        error
-		otherTable *gate.AppTable
+		otherTable *proxy.AppTable
 		want       string
 	}{
-		"a member reloads":        {io.EOF, &gate.AppTable{}, "level=INFO"},
+		"a member reloads":        {io.EOF, &proxy.AppTable{}, "level=INFO"},
 		"the last member is lost": {io.EOF, nil, "level=WARN"},
-		"a member refuses":        {errRefused, &gate.AppTable{}, "level=WARN"},
+		"a member refuses":        {errRefused, &proxy.AppTable{}, "level=WARN"},
 	} {
 		var log strings.Builder
-		lost := &member{table: &gate.AppTable{}}
+		lost := &member{table: &proxy.AppTable{}}
 		f := &follower{
 			cfg:     Config{Logger: slog.New(slog.NewTextHandler(&log, nil))},
 			members: []*member{lost, {table: c.otherTable}},

@@ -12,7 +12,8 @@ import (
 
 	"github.com/hastate/hastate/internal/base/build"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/primary/traffic"
+	"github.com/hastate/hastate/internal/gate/traffic"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -50,7 +51,7 @@ func (r *reporter) report(ctx context.Context, stopped bool) (busy bool) {
 	}
 
 	r.sequence++
-	req := &pb.ReportAppGateRequest{
+	req := &peerpb.ReportAppGateRequest{
 		Gate: &pb.AppGateStatus{
 			Id:      r.id,
 			Name:    r.cfg.Name,
@@ -84,7 +85,11 @@ func (r *reporter) report(ctx context.Context, stopped bool) (busy bool) {
 	return busy || hasCounts
 }
 
-func (r *reporter) send(ctx context.Context, to pb.AppGateServiceClient, req *pb.ReportAppGateRequest) (ok bool) {
+func (r *reporter) send(
+	ctx context.Context,
+	to peerpb.AppGateServiceClient,
+	req *peerpb.ReportAppGateRequest,
+) (ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, reportInterval)
 	defer cancel()
 	_, err := to.ReportAppGate(ctx, req)
@@ -96,7 +101,7 @@ func (r *reporter) send(ctx context.Context, to pb.AppGateServiceClient, req *pb
 
 // resend repeats a report to the member at address, because only that one knows whether it has
 // counted it. If the member stays away, it most likely has not, and another one gets the report.
-func (r *reporter) resend(ctx context.Context, address string, req *pb.ReportAppGateRequest) {
+func (r *reporter) resend(ctx context.Context, address string, req *peerpb.ReportAppGateRequest) {
 	req.Resent = true
 	for deadline := time.Now().Add(resendFor); time.Now().Before(deadline) && !r.isFinishing(); {
 		if r.sendTo(ctx, address, req) || retry.SleepOrWake(ctx, reportInterval, r.finishing) != nil {
@@ -109,13 +114,13 @@ func (r *reporter) resend(ctx context.Context, address string, req *pb.ReportApp
 }
 
 // sendTo is send over a new connection.
-func (r *reporter) sendTo(ctx context.Context, address string, req *pb.ReportAppGateRequest) (ok bool) {
+func (r *reporter) sendTo(ctx context.Context, address string, req *peerpb.ReportAppGateRequest) (ok bool) {
 	conn, err := r.dial(address)
 	if err != nil {
 		return false
 	}
 	defer func() { _ = conn.Close() }()
-	return r.send(ctx, pb.NewAppGateServiceClient(conn), req)
+	return r.send(ctx, peerpb.NewAppGateServiceClient(conn), req)
 }
 
 // finish gives the unconfirmed reports one last try, and waits for that.

@@ -11,24 +11,25 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/internal/base/sockets"
-	"github.com/hastate/hastate/internal/primary/traffic"
+	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/traffic"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/testutil/metrictest"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // brokenLink fails each report. With a server, only the response is lost.
 type brokenLink struct {
-	pb.AppGateServiceClient
+	peerpb.AppGateServiceClient
 	server *Server
 }
 
 func (l brokenLink) ReportAppGate(
 	ctx context.Context,
-	req *pb.ReportAppGateRequest,
+	req *peerpb.ReportAppGateRequest,
 	_ ...grpc.CallOption,
-) (*pb.ReportAppGateResponse, error) {
+) (*peerpb.ReportAppGateResponse, error) {
 	if l.server != nil {
 		_, _ = l.server.ReportAppGate(ctx, req)
 	}
@@ -43,7 +44,7 @@ func TestReport_CountsOnceAfterAFailure(t *testing.T) {
 		t.Fatal(err)
 	}
 	api := grpc.NewServer()
-	pb.RegisterAppGateServiceServer(api, server)
+	peerpb.RegisterAppGateServiceServer(api, server)
 	go func() { _ = api.Serve(l) }()
 	defer api.Stop()
 
@@ -51,7 +52,7 @@ func TestReport_CountsOnceAfterAFailure(t *testing.T) {
 		r := newReporter()
 		r.follower = &follower{
 			cfg:     Config{Credentials: insecure.NewCredentials(), Logger: slog.New(slog.DiscardHandler)},
-			members: []*member{{address: l.Addr().String(), client: link, table: &gate.AppTable{Quorum: true}}},
+			members: []*member{{address: l.Addr().String(), client: link, table: &proxy.AppTable{Quorum: true}}},
 		}
 		r.meter.Count("g", &pb.RequestCounts{Served: 1}, 0)
 		r.meter.Metrics.Counter("c_total", "help", "group").Add(1, "g")

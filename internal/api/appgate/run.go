@@ -14,8 +14,8 @@ import (
 
 	"google.golang.org/grpc/credentials"
 
-	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/gate/proxy"
 )
 
 // Config is what Run needs. Certificate, AccessLog, Idle, TakeOver and Replaced are optional.
@@ -52,7 +52,7 @@ const (
 // fails if the members refuse the gate at its start.
 func Run(ctx context.Context, cfg Config, l net.Listener) error {
 	r := newReporter()
-	g, err := gate.NewAppGate(gate.AppConfig{
+	g, err := proxy.NewAppGate(proxy.AppConfig{
 		ID:          r.id,
 		Logger:      cfg.Logger,
 		AccessLog:   cfg.AccessLog,
@@ -120,7 +120,7 @@ func (f *follower) awaitRoutes(ctx, running context.Context) error {
 
 // drain waits until the gate is stopped or replaced, and then until its requests have ended. They
 // get StopTimeout from the end of ctx.
-func drain(ctx, running context.Context, cfg Config, g *gate.AppGate) {
+func drain(ctx, running context.Context, cfg Config, g *proxy.AppGate) {
 	select {
 	case <-ctx.Done():
 	case <-cfg.Replaced:

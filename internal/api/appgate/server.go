@@ -19,13 +19,13 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/internal/api/rpc"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/base/timeralign"
-	"github.com/hastate/hastate/internal/primary/traffic"
+	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/traffic"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -53,11 +53,11 @@ const (
 	maxText             = 128
 )
 
-// Server implements pb.AppGateServiceServer.
+// Server implements peerpb.AppGateServiceServer.
 type Server struct {
-	pb.UnimplementedAppGateServiceServer
+	peerpb.UnimplementedAppGateServiceServer
 	// Table returns nil if the node has no gate. Members returns the addresses of all members.
-	Table   func() *gate.AppTable
+	Table   func() *proxy.AppTable
 	Members func() []string
 	// Urgent summarizes what gates must learn at once, such as the primaries. It is much cheaper
 	// than Table.
@@ -79,7 +79,7 @@ type Server struct {
 // snapshot is shared by all callers.
 type snapshot struct {
 	at      time.Time
-	table   *gate.AppTable
+	table   *proxy.AppTable
 	members []string
 	digest  string
 	urgent  string
@@ -124,8 +124,8 @@ func certificate(ctx context.Context) (id string, expires time.Time) {
 	return "", time.Time{}
 }
 
-// GetRoutes implements pb.AppGateServiceServer.
-func (s *Server) GetRoutes(ctx context.Context, req *pb.GetRoutesRequest) (*pb.GetRoutesResponse, error) {
+// GetRoutes implements peerpb.AppGateServiceServer.
+func (s *Server) GetRoutes(ctx context.Context, req *peerpb.GetRoutesRequest) (*peerpb.GetRoutesResponse, error) {
 	id, notAfter := certificate(ctx)
 	expires := time.Now().Truncate(time.Hour).Add(passLife)
 	if id != "" && notAfter.Before(expires) {
@@ -133,10 +133,10 @@ func (s *Server) GetRoutes(ctx context.Context, req *pb.GetRoutesRequest) (*pb.G
 	}
 
 	// Wait for another version. A primary becomes overdue by the clock, so no event alone would do.
-	ctx, cancel := context.WithTimeout(ctx, timeralign.In(longPoll))
+	ctx, cancel := context.WithTimeout(ctx, clock.InAligned(longPoll))
 	defer cancel()
 	var now snapshot
-	res := &pb.GetRoutesResponse{}
+	res := &peerpb.GetRoutesResponse{}
 	for {
 		changed := s.Changed()
 		now = s.snapshot()
@@ -144,7 +144,7 @@ func (s *Server) GetRoutes(ctx context.Context, req *pb.GetRoutesRequest) (*pb.G
 		if res.GetVersion() != req.GetKnownVersion() {
 			break
 		}
-		if retry.SleepOrWake(ctx, timeralign.After(0, timeralign.Step), changed) != nil {
+		if retry.SleepOrWake(ctx, clock.AfterAligned(0, clock.AlignStep), changed) != nil {
 			return res, nil
 		}
 	}
@@ -157,8 +157,11 @@ func (s *Server) GetRoutes(ctx context.Context, req *pb.GetRoutesRequest) (*pb.G
 	return res, err
 }
 
-// ReportAppGate implements pb.AppGateServiceServer.
-func (s *Server) ReportAppGate(ctx context.Context, req *pb.ReportAppGateRequest) (*pb.ReportAppGateResponse, error) {
+// ReportAppGate implements peerpb.AppGateServiceServer.
+func (s *Server) ReportAppGate(
+	ctx context.Context,
+	req *peerpb.ReportAppGateRequest,
+) (*peerpb.ReportAppGateResponse, error) {
 	for _, c := range req.GetCounts() {
 		if max(c.GetServed(), c.GetFailed(), c.GetServerErrors()) > maxCount || c.GetSaved() > c.GetServed() {
 			return nil, fmt.Errorf(
@@ -186,7 +189,7 @@ func (s *Server) ReportAppGate(ctx context.Context, req *pb.ReportAppGateRequest
 	if !req.GetResent() {
 		s.record(status, req.GetStopped())
 	}
-	return &pb.ReportAppGateResponse{}, nil
+	return &peerpb.ReportAppGateResponse{}, nil
 }
 
 func (s *Server) record(status *pb.AppGateStatus, stopped bool) {

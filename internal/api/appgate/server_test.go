@@ -9,9 +9,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/hastate/hastate/gate"
-	"github.com/hastate/hastate/internal/base/timeralign"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
 func TestGetRoutes_BuildsFewTablesAndMissesNoChange(t *testing.T) {
@@ -20,14 +20,14 @@ func TestGetRoutes_BuildsFewTablesAndMissesNoChange(t *testing.T) {
 		var changed atomic.Value
 		changed.Store(make(chan struct{}))
 		server := &Server{
-			Table:   func() *gate.AppTable { built.Add(1); return nil },
+			Table:   func() *proxy.AppTable { built.Add(1); return nil },
 			Members: func() []string { return []string{fmt.Sprint(content.Load())} },
 			Urgent:  func() string { return fmt.Sprint(urgent.Load()) },
 			Changed: func() <-chan struct{} { return changed.Load().(chan struct{}) },
 		}
 		version := ""
 		poll := func() (isNew bool) {
-			res, err := server.GetRoutes(t.Context(), &pb.GetRoutesRequest{KnownVersion: version})
+			res, err := server.GetRoutes(t.Context(), &peerpb.GetRoutesRequest{KnownVersion: version})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -48,8 +48,8 @@ func TestGetRoutes_BuildsFewTablesAndMissesNoChange(t *testing.T) {
 			within   time.Duration
 		}{
 			{"a change of a group", func() { close(changed.Swap(make(chan struct{})).(chan struct{})) }, 0},
-			{"an overdue primary", func() { urgent.Add(1) }, timeralign.Step},
-			{"any other change", func() {}, maxTableAge + timeralign.Step},
+			{"an overdue primary", func() { urgent.Add(1) }, clock.AlignStep},
+			{"any other change", func() {}, maxTableAge + clock.AlignStep},
 		} {
 			began := time.Now()
 			time.AfterFunc(after, func() {

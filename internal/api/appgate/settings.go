@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/internal/gate/proxy"
 )
 
 // chooseSettings sets source. members are those that respond, the best informed first. It needs mu.
@@ -49,7 +49,7 @@ func (f *follower) chooseSettings(members []*member) {
 }
 
 // noteGroups updates appeared.
-func (f *follower) noteGroups(groups map[string]gate.GroupRouting) {
+func (f *follower) noteGroups(groups map[string]proxy.GroupRouting) {
 	f.updates++
 	appeared := make(map[string]int, len(groups))
 	for name := range groups {
@@ -60,7 +60,7 @@ func (f *follower) noteGroups(groups map[string]gate.GroupRouting) {
 
 // supersedes reports whether next serves every model name that current does, and one of them
 // better: from a group that has a primary where current's has none, or from a newer one.
-func (f *follower) supersedes(next, current gate.Settings, groups map[string]gate.GroupRouting) (better bool) {
+func (f *follower) supersedes(next, current proxy.Settings, groups map[string]proxy.GroupRouting) (better bool) {
 	serves := func(group string) bool { return groups[group].Primary.Node != "" }
 	from := groupsByMatch(current)
 	to := groupsByMatch(next)
@@ -79,7 +79,7 @@ func (f *follower) supersedes(next, current gate.Settings, groups map[string]gat
 }
 
 // groupsByMatch returns the group of each route, by the route's host, path and model.
-func groupsByMatch(s gate.Settings) map[[3]string]string {
+func groupsByMatch(s proxy.Settings) map[[3]string]string {
 	groups := map[[3]string]string{}
 	for _, r := range slices.Backward(s.Routes) { // the first one wins
 		groups[[3]string{r.Host, r.Path, r.Model}] = cmp.Or(r.Group, s.Group, hastate.DefaultGroup)

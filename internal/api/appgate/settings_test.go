@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/internal/gate/proxy"
 )
 
 func TestChooseSettings_FollowsAChangeOfModels(t *testing.T) {
@@ -36,20 +36,20 @@ func TestChooseSettings_FollowsAChangeOfModels(t *testing.T) {
 	} {
 		f := &follower{}
 		for _, s := range append([]step{{"old other !first", before, before}}, steps...) {
-			groups := map[string]gate.GroupRouting{}
+			groups := map[string]proxy.GroupRouting{}
 			for group := range strings.FieldsSeq(s.groups) {
 				name, down := strings.CutPrefix(group, "!")
-				groups[name] = gate.GroupRouting{Primary: gate.Primary{Node: map[bool]string{false: "n1"}[down]}}
+				groups[name] = proxy.GroupRouting{Primary: proxy.Primary{Node: map[bool]string{false: "n1"}[down]}}
 			}
 			with := func(routes string, hasServer bool) *member {
-				table := &gate.AppTable{
+				table := &proxy.AppTable{
 					Node:         routes,
 					HasServer:    hasServer,
-					RoutingTable: gate.RoutingTable{Groups: groups},
+					RoutingTable: proxy.RoutingTable{Groups: groups},
 				}
 				for route := range strings.FieldsSeq(routes) {
 					model, group, _ := strings.Cut(route, "=")
-					table.Settings.Routes = append(table.Settings.Routes, gate.Route{Model: model, Group: group})
+					table.Settings.Routes = append(table.Settings.Routes, proxy.Route{Model: model, Group: group})
 				}
 				return &member{table: table}
 			}
@@ -80,7 +80,7 @@ func TestCheckSeeds_WarnsOnceOfAnOutdatedBundle(t *testing.T) {
 
 func TestChooseSettings_IgnoresAnOutdatedMember(t *testing.T) {
 	with := func(group string, outdated bool) *member {
-		table := &gate.AppTable{Node: group, HasServer: true, Quorum: true, Outdated: outdated}
+		table := &proxy.AppTable{Node: group, HasServer: true, Quorum: true, Outdated: outdated}
 		table.Settings.Group = group
 		return &member{table: table}
 	}

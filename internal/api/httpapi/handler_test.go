@@ -21,6 +21,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/api/rpc"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -62,13 +63,13 @@ func do(h http.Handler, method, target, body string, headers ...string) *httptes
 
 // withoutRoute says why a public method has no route.
 var withoutRoute = map[string]string{
-	pb.ClusterService_SaveSnapshot_FullMethodName:    "an archive is binary: use hactl snapshot save",
-	pb.ClusterService_RestoreSnapshot_FullMethodName: "an archive is binary: use hactl snapshot restore",
-	pb.BackupService_ReadBackup_FullMethodName:       "an archive is binary: use hactl backup",
-	pb.AppGateService_GetRoutes_FullMethodName:       "only hanode gate calls it",
-	pb.AppGateService_ReportAppGate_FullMethodName:   "only hanode gate calls it",
-	pb.SessionService_SharedWatch_FullMethodName:     "a bidirectional stream: use WatchSessions",
-	pb.SessionService_Pipeline_FullMethodName:        "a bidirectional stream: use the single writes or Batch",
+	pb.ClusterService_SaveSnapshot_FullMethodName:      "an archive is binary: use hactl snapshot save",
+	pb.ClusterService_RestoreSnapshot_FullMethodName:   "an archive is binary: use hactl snapshot restore",
+	pb.BackupService_ReadBackup_FullMethodName:         "an archive is binary: use hactl backup",
+	peerpb.AppGateService_GetRoutes_FullMethodName:     "only hanode gate calls it",
+	peerpb.AppGateService_ReportAppGate_FullMethodName: "only hanode gate calls it",
+	pb.SessionService_SharedWatch_FullMethodName:       "a bidirectional stream: use WatchSessions",
+	pb.SessionService_Pipeline_FullMethodName:          "a bidirectional stream: use the single writes or Batch",
 
 	pb.DiagnosticsService_GetTrend_FullMethodName:       "it is for the dashboard: use the metrics",
 	pb.DiagnosticsService_GetDiagnostics_FullMethodName: "use hactl debug",

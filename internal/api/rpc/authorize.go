@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -32,7 +33,7 @@ func (c *Caller) authorize(ctx context.Context, m *Method) error {
 	})
 	claimed := claimedNode(ctx)
 	if m.betweenNodes() {
-		if claimed == "" && m.Name == pb.PeerService_Hello_FullMethodName && c.who.MayBeNode() {
+		if claimed == "" && m.Name == peerpb.PeerService_Hello_FullMethodName && c.who.MayBeNode() {
 			return c.checkBlocked(true) // the first Hello names its sender only in the request
 		}
 		return c.authorizeNode(m, claimed)
@@ -81,9 +82,9 @@ func (c *Caller) authorizeRequest(m *Method, req proto.Message) error {
 		return nil
 	}
 	switch r := req.(type) {
-	case *pb.HelloRequest:
+	case *peerpb.HelloRequest:
 		return c.authorizeNode(m, r.GetNodeId())
-	case *pb.JoinRequest:
+	case *peerpb.JoinRequest:
 		return c.authorizeNode(m, r.GetNodeId())
 	case *pb.StatusRequest:
 		if c.who.Role == auth.App && (r.GetAskOthers() || r.GetWithHash()) {

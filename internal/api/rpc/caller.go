@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 
-	"github.com/hastate/hastate/internal/base/timeralign"
+	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/security/auth"
 )
 
@@ -155,7 +155,7 @@ func (s *Server) closeBlocked(ctx context.Context) {
 		}
 		select {
 		case <-changed:
-		case <-time.After(timeralign.In(recheckEvery)):
+		case <-time.After(clock.InAligned(recheckEvery)):
 		case <-ctx.Done():
 			return
 		}

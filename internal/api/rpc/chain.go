@@ -16,8 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/api/grpccodec"
-	"github.com/hastate/hastate/internal/cluster/advice"
+	"github.com/hastate/hastate/internal/status/advice"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -37,7 +36,7 @@ func (s *Server) unary(
 	if err := s.admit(ctx, m, caller); err != nil {
 		// Discard the request first. gRPC resets a stream whose request is still open, and some
 		// clients, such as curl, then lose the status.
-		_ = recv(&grpccodec.Raw{})
+		_ = recv(&RawMessage{})
 		return nil, err
 	}
 	if !m.wrapped() {
@@ -201,14 +200,14 @@ func (s *Server) finish(m *Method, err *error) {
 }
 
 // receive receives one request within the method's size limit. into is a protobuf message, or an
-// *grpccodec.Raw if the handler decodes the request itself.
+// *RawMessage if the handler decodes the request itself.
 func (s *Server) receive(m *Method, recv func(any) error, into any) error {
 	if m.MaxBytes == 0 {
 		return recv(into)
 	}
-	raw, undecoded := into.(*grpccodec.Raw)
+	raw, undecoded := into.(*RawMessage)
 	if !undecoded {
-		raw = &grpccodec.Raw{}
+		raw = &RawMessage{}
 		defer raw.Free()
 	}
 	raw.Max = m.MaxBytes

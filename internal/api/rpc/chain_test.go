@@ -21,6 +21,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -155,13 +156,13 @@ func TestChain_Admission(t *testing.T) {
 	// The columns: a healthy node, suspended, not admitted, the wrong peer, another cluster, a
 	// large request.
 	for method, want := range map[string][6]codes.Code{
-		pb.SessionService_Put_FullMethodName:         {ok, ok, ok, ok, unavailable, codes.ResourceExhausted},
-		pb.PeerService_Hello_FullMethodName:          {ok, ok, ok, refused, ok, ok},
-		pb.PeerService_Drains_FullMethodName:         {ok, ok, ok, refused, ok, ok},
-		pb.PeerService_Forward_FullMethodName:        {ok, unavailable, ok, refused, ok, ok},
-		pb.RaftService_AppendPipeline_FullMethodName: {ok, unavailable, unavailable, ok, ok, ok},
-		"/grpc.health.v1.Health/Check":               {ok, ok, ok, ok, ok, ok},
-		"/hastate.v1.SessionService/WithoutRow":      {denied, denied, denied, denied, denied, denied},
+		pb.SessionService_Put_FullMethodName:             {ok, ok, ok, ok, unavailable, codes.ResourceExhausted},
+		peerpb.PeerService_Hello_FullMethodName:          {ok, ok, ok, refused, ok, ok},
+		peerpb.PeerService_Drains_FullMethodName:         {ok, ok, ok, refused, ok, ok},
+		peerpb.PeerService_Forward_FullMethodName:        {ok, unavailable, ok, refused, ok, ok},
+		peerpb.RaftService_AppendPipeline_FullMethodName: {ok, unavailable, unavailable, ok, ok, ok},
+		"/grpc.health.v1.Health/Check":                   {ok, ok, ok, ok, ok, ok},
+		"/hastate.v1.SessionService/WithoutRow":          {denied, denied, denied, denied, denied, denied},
 	} {
 		for _, streaming := range []bool{false, true} {
 			var n fakeNode
@@ -187,8 +188,8 @@ func TestChain_Admission(t *testing.T) {
 
 func TestChain_SuspensionEndsPeerStream(t *testing.T) {
 	for _, method := range []string{
-		pb.PeerService_Forward_FullMethodName,
-		pb.RaftService_AppendPipeline_FullMethodName,
+		peerpb.PeerService_Forward_FullMethodName,
+		peerpb.RaftService_AppendPipeline_FullMethodName,
 	} {
 		var n fakeNode
 		call := openProbe(t.Context(), serveProbe(t, n.config(), method, true), method, true)
@@ -205,14 +206,14 @@ func TestChain_SuspensionEndsPeerStream(t *testing.T) {
 func TestChain_Deadlines(t *testing.T) {
 	for method, want := range map[string]time.Duration{
 		pb.GroupService_GetPrimary_FullMethodName:     10 * time.Second,
-		pb.PeerService_Fence_FullMethodName:           10 * time.Second,
+		peerpb.PeerService_Fence_FullMethodName:       10 * time.Second,
 		pb.GroupService_Failover_FullMethodName:       time.Minute,
 		pb.ClusterService_SaveSnapshot_FullMethodName: time.Hour,
 		pb.GroupService_Watch_FullMethodName:          0,
 		pb.GroupService_Switchover_FullMethodName:     0,
 		pb.SessionService_Pipeline_FullMethodName:     0,
-		pb.PeerService_Forward_FullMethodName:         0,
-		pb.RaftService_Heartbeat_FullMethodName:       0,
+		peerpb.PeerService_Forward_FullMethodName:     0,
+		peerpb.RaftService_Heartbeat_FullMethodName:   0,
 	} {
 		for _, streaming := range []bool{false, true} {
 			conn := serveProbe(t, new(fakeNode).config(), method, streaming)

@@ -10,6 +10,7 @@ import (
 	reflectionalphapb "google.golang.org/grpc/reflection/grpc_reflection_v1alpha"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/security/auth"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -132,8 +133,8 @@ var methods = []Method{
 	write(pb.ErasureService_PurgeSessions_FullMethodName, auth.Operator).within(10 * time.Minute),
 	read(pb.ErasureService_GetErasure_FullMethodName, auth.Operator),
 
-	read(pb.AppGateService_GetRoutes_FullMethodName, auth.Gate),
-	read(pb.AppGateService_ReportAppGate_FullMethodName, auth.Gate), // its counts reach the log as this node's own
+	read(peerpb.AppGateService_GetRoutes_FullMethodName, auth.Gate),
+	read(peerpb.AppGateService_ReportAppGate_FullMethodName, auth.Gate), // its counts reach the log as this node's own
 
 	read(pb.SessionService_Get_FullMethodName, auth.App),
 	read(pb.SessionService_List_FullMethodName, auth.App),
@@ -148,18 +149,23 @@ var methods = []Method{
 	sessionWrite(pb.SessionService_Batch_FullMethodName),
 	sessionWrite(pb.SessionService_Pipeline_FullMethodName).mustBeRead(),
 
-	{Name: pb.PeerService_Hello_FullMethodName, Audience: Query, Deadline: DefaultDeadline},
-	{Name: pb.PeerService_Drains_FullMethodName, Audience: Query, Deadline: DefaultDeadline},
-	{Name: pb.PeerService_ReadIndex_FullMethodName, Audience: Peer, Deadline: DefaultDeadline},
-	{Name: pb.PeerService_Canvass_FullMethodName, Audience: Peer, Deadline: DefaultDeadline},
-	{Name: pb.PeerService_Join_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
-	{Name: pb.PeerService_Nominate_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
-	{Name: pb.PeerService_Granted_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
-	{Name: pb.PeerService_Fence_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
-	{Name: pb.GateHealthService_ReportHealth_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
-	{Name: pb.RankService_OrderRank_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
-	{Name: pb.PeerService_CancelDrain_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
-	{Name: pb.PeerService_Forward_FullMethodName, Audience: Peer, Mutates: true},
+	{Name: peerpb.PeerService_Hello_FullMethodName, Audience: Query, Deadline: DefaultDeadline},
+	{Name: peerpb.PeerService_Drains_FullMethodName, Audience: Query, Deadline: DefaultDeadline},
+	{Name: peerpb.PeerService_ReadIndex_FullMethodName, Audience: Peer, Deadline: DefaultDeadline},
+	{Name: peerpb.PeerService_Canvass_FullMethodName, Audience: Peer, Deadline: DefaultDeadline},
+	{Name: peerpb.PeerService_Join_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
+	{Name: peerpb.PeerService_Nominate_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
+	{Name: peerpb.PeerService_Granted_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
+	{Name: peerpb.PeerService_Fence_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
+	{
+		Name:     peerpb.GateHealthService_ReportHealth_FullMethodName,
+		Audience: Peer,
+		Deadline: DefaultDeadline,
+		Mutates:  true,
+	},
+	{Name: peerpb.RankService_OrderRank_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
+	{Name: peerpb.PeerService_CancelDrain_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
+	{Name: peerpb.PeerService_Forward_FullMethodName, Audience: Peer, Mutates: true},
 
 	{Name: pb.LeaseService_Promise_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
 	{Name: pb.LeaseService_DescribeNode_FullMethodName, Audience: Peer, Deadline: DefaultDeadline},
@@ -176,13 +182,13 @@ var methods = []Method{
 	{Name: pb.SurvivorService_Prepare_FullMethodName, Audience: Query, Deadline: DefaultDeadline, Mutates: true},
 	{Name: pb.SurvivorService_Lead_FullMethodName, Audience: Query, Deadline: archiveDeadline, Mutates: true},
 
-	{Name: pb.RaftService_RequestPreVote_FullMethodName, Audience: Raft},
-	{Name: pb.RaftService_RequestVote_FullMethodName, Audience: Raft, Mutates: true},
-	{Name: pb.RaftService_Heartbeat_FullMethodName, Audience: Raft, Mutates: true},
-	{Name: pb.RaftService_AppendEntries_FullMethodName, Audience: Raft, Mutates: true},
-	{Name: pb.RaftService_AppendPipeline_FullMethodName, Audience: Raft, Mutates: true},
-	{Name: pb.RaftService_TimeoutNow_FullMethodName, Audience: Raft, Mutates: true},
-	{Name: pb.RaftService_InstallSnapshot_FullMethodName, Audience: Raft, Mutates: true},
+	{Name: peerpb.RaftService_RequestPreVote_FullMethodName, Audience: Raft},
+	{Name: peerpb.RaftService_RequestVote_FullMethodName, Audience: Raft, Mutates: true},
+	{Name: peerpb.RaftService_Heartbeat_FullMethodName, Audience: Raft, Mutates: true},
+	{Name: peerpb.RaftService_AppendEntries_FullMethodName, Audience: Raft, Mutates: true},
+	{Name: peerpb.RaftService_AppendPipeline_FullMethodName, Audience: Raft, Mutates: true},
+	{Name: peerpb.RaftService_TimeoutNow_FullMethodName, Audience: Raft, Mutates: true},
+	{Name: peerpb.RaftService_InstallSnapshot_FullMethodName, Audience: Raft, Mutates: true},
 
 	{Name: healthpb.Health_Check_FullMethodName, Audience: Standard, Roles: everyone},
 	// It names all groups,.

@@ -11,8 +11,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/security/auth"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/transport"
 )
 
@@ -40,7 +40,7 @@ func (c *Caller) authorizeNode(m *Method, id string) error {
 		return c.deny(nil, "does not name the calling node %.128q, which %s needs", id, shortName(m))
 	case c.who.CanServe() &&
 		(m.Audience == Query ||
-			m.Name == pb.PeerService_Join_FullMethodName ||
+			m.Name == peerpb.PeerService_Join_FullMethodName ||
 			m.Audience == Raft && c.s.leader() == ""):
 		return nil
 	}

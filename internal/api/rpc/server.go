@@ -19,7 +19,6 @@ import (
 	"google.golang.org/grpc/reflection"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/hastate/hastate/internal/api/grpccodec"
 	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/security/clientcerts"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -116,7 +115,7 @@ type Server struct {
 
 // NewServer returns a server that has the reflection service registered.
 func NewServer(cfg Config) *Server {
-	opts := append(slices.Clone(cfg.Options), grpccodec.ServerOption(),
+	opts := append(slices.Clone(cfg.Options), CodecOption(),
 		grpc.MaxConcurrentStreams(maxStreams), grpc.WaitForHandlers(true), grpc.NumStreamWorkers(streamWorkers))
 	s := &Server{
 		cfg:     cfg,

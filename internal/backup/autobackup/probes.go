@@ -6,14 +6,14 @@ import (
 	"context"
 
 	"github.com/hastate/hastate/internal/backup/backupstore"
+	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/base/timeralign"
 )
 
 // AnswerProbes tells restores that this cluster is running, until ctx ends. Followers answer too
 // if the store is a directory, which the leader may not share.
 func (s *Scheduler) AnswerProbes(ctx context.Context, hasLeader func() bool) error {
-	for retry.Sleep(ctx, timeralign.In(backupstore.ProbeInterval)) == nil {
+	for retry.Sleep(ctx, clock.InAligned(backupstore.ProbeInterval)) == nil {
 		leading := s.current().leading()
 		if !leading && (backupstore.IsS3(s.plan.To) || !hasLeader()) {
 			continue

@@ -21,7 +21,7 @@ import (
 	"filippo.io/age"
 
 	"github.com/hastate/hastate/internal/backup/backupstore"
-	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/status/problem"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/snapshot"

@@ -12,7 +12,7 @@ import (
 
 	"github.com/hastate/hastate/internal/backup/backupstore"
 	"github.com/hastate/hastate/internal/backup/lineage"
-	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/status/problem"
 )
 
 // slowAfter is how long a backup may make no progress, or run past the start of the next, before

@@ -8,7 +8,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/hastate/hastate/internal/base/timeralign"
+	"github.com/hastate/hastate/internal/base/clock"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -118,7 +118,7 @@ func (d *Discovery) FollowMembers(ctx context.Context) error {
 		members = d.syncMembers(members, recorded, atStart)
 		var recheck <-chan time.Time
 		if done := d.forgetNonMembers(); !done {
-			recheck = time.After(timeralign.In(recheckInterval))
+			recheck = time.After(clock.InAligned(recheckInterval))
 		}
 
 		// Once the cluster's ID is known, greet each new member. The two nodes may not know each
@@ -140,7 +140,7 @@ func (d *Discovery) FollowMembers(ctx context.Context) error {
 		// is a change and a pass reads every record. The directory brings it the urgent news.
 		if d.roster().isSpoke() {
 			changed = nil
-			recheck = time.After(timeralign.In(2 * recheckInterval))
+			recheck = time.After(clock.InAligned(2 * recheckInterval))
 		}
 		select {
 		case <-ctx.Done():

@@ -14,7 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
 // bootstrap starts a new cluster once exactly the expected founders see each other. Until then it
@@ -23,7 +23,7 @@ import (
 // others wait for its Raft messages.
 func (d *Discovery) bootstrap(
 	ctx context.Context,
-	answers map[string]*pb.HelloResponse,
+	answers map[string]*peerpb.HelloResponse,
 	trouble string,
 ) (string, error) {
 	founders, err := d.foundersIn(answers)
@@ -54,7 +54,7 @@ func (d *Discovery) bootstrap(
 
 // foundersIn returns the sorted IDs of this node and the founders among the answers. It fails if
 // they expect different cluster sizes, or if there are too many of them.
-func (d *Discovery) foundersIn(answers map[string]*pb.HelloResponse) ([]string, error) {
+func (d *Discovery) foundersIn(answers map[string]*peerpb.HelloResponse) ([]string, error) {
 	ids := []string{d.cfg.NodeID}
 	for id, answer := range answers {
 		expect := int(answer.GetBootstrapExpect())
@@ -80,7 +80,7 @@ func (d *Discovery) foundersIn(answers map[string]*pb.HelloResponse) ([]string, 
 
 // viewMismatch says how another node's view of its peers differs from this node's, or returns
 // empty.
-func (d *Discovery) viewMismatch(founders []string, answers map[string]*pb.HelloResponse, trouble string) string {
+func (d *Discovery) viewMismatch(founders []string, answers map[string]*peerpb.HelloResponse, trouble string) string {
 	// Each founder must know all the others.
 	for id, answer := range answers {
 		if answer.GetBootstrapExpect() == 0 {

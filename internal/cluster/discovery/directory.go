@@ -9,9 +9,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/clock"
-	"github.com/hastate/hastate/internal/base/timeralign"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/storage/datadir"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // entry is the part of a node's greeting that rarely changes. It is comparable.
@@ -30,7 +29,7 @@ type entry struct {
 	gate            gateEntry
 }
 
-// gateEntry is a pb.Gate in comparable form.
+// gateEntry is a peerpb.Gate in comparable form.
 type gateEntry struct {
 	address     string
 	pass        string
@@ -49,7 +48,7 @@ func entryOf(peer greeting) entry {
 		roleCertificate: peer.GetRoleCertificate(),
 		readsDirectory:  peer.GetReadsDirectory(),
 	}
-	if req, ok := peer.(*pb.HelloRequest); ok {
+	if req, ok := peer.(*peerpb.HelloRequest); ok {
 		info.gate = gateEntry{
 			address:     req.GetGate().GetAddress(),
 			pass:        req.GetGate().GetPass(),
@@ -60,8 +59,8 @@ func entryOf(peer greeting) entry {
 }
 
 // hello is the inverse of entryOf.
-func (e entry) hello() *pb.HelloRequest {
-	req := &pb.HelloRequest{
+func (e entry) hello() *peerpb.HelloRequest {
+	req := &peerpb.HelloRequest{
 		NodeId:          e.id,
 		Address:         e.address,
 		Version:         e.version,
@@ -73,7 +72,11 @@ func (e entry) hello() *pb.HelloRequest {
 		ReadsDirectory:  e.readsDirectory,
 	}
 	if e.gate.address != "" {
-		req.Gate = &pb.Gate{Address: e.gate.address, Pass: e.gate.pass, CertificateSha256: []byte(e.gate.certificate)}
+		req.Gate = &peerpb.Gate{
+			Address:           e.gate.address,
+			Pass:              e.gate.pass,
+			CertificateSha256: []byte(e.gate.certificate),
+		}
 	}
 	return req
 }
@@ -88,7 +91,7 @@ type ownDirectory struct {
 	changes uint64
 	entries []entry
 	// full is the directory with its entries. It is replaced, and never modified.
-	full *pb.Directory
+	full *peerpb.Directory
 }
 
 // expire makes the next caller build the directory again.
@@ -100,15 +103,15 @@ func (o *ownDirectory) expire() {
 
 // directory returns what this node knows of the replicas. version is that of the caller's copy. If
 // it is current, the response has only the ages and indexes, and not the entries.
-func (d *Discovery) directory(version string) *pb.Directory {
+func (d *Discovery) directory(version string) *peerpb.Directory {
 	own := &d.ownDirectory
 	own.mu.Lock()
 	defer own.mu.Unlock()
-	if time.Since(own.builtAt) >= timeralign.Step {
+	if time.Since(own.builtAt) >= clock.AlignStep {
 		own.rebuild(d.bootID, d.replicasHeard())
 	}
 	if version == own.full.GetVersion() {
-		return &pb.Directory{Version: version, AgeMs: own.full.GetAgeMs(), AppliedIndex: own.full.GetAppliedIndex()}
+		return &peerpb.Directory{Version: version, AgeMs: own.full.GetAgeMs(), AppliedIndex: own.full.GetAppliedIndex()}
 	}
 	return own.full
 }
@@ -116,7 +119,7 @@ func (d *Discovery) directory(version string) *pb.Directory {
 // rebuild replaces the cached directory. Its version changes only with its entries, not with their
 // ages and indexes. o.mu must be held.
 func (o *ownDirectory) rebuild(bootID string, replicas []peerState) {
-	next := &pb.Directory{Entries: o.full.GetEntries()}
+	next := &peerpb.Directory{Entries: o.full.GetEntries()}
 	var entries []entry
 	for _, replica := range replicas {
 		entries = append(entries, replica.entry)
@@ -161,7 +164,7 @@ type directoryCopy struct {
 
 // readDirectory takes from a hub's directory what is newer than this node's own knowledge, as if
 // those replicas had greeted this node. asked is when the directory was requested.
-func (d *Discovery) readDirectory(hub string, dir *pb.Directory, asked time.Time) {
+func (d *Discovery) readDirectory(hub string, dir *peerpb.Directory, asked time.Time) {
 	for _, info := range d.mergeDirectory(hub, dir, asked) {
 		d.noteAddress(info.id, info.address, info.admission)
 		hello := info.hello()
@@ -171,7 +174,7 @@ func (d *Discovery) readDirectory(hub string, dir *pb.Directory, asked time.Time
 }
 
 // mergeDirectory updates d.peers from a hub's directory, and returns the entries that have changed.
-func (d *Discovery) mergeDirectory(hub string, dir *pb.Directory, asked time.Time) (changed []entry) {
+func (d *Discovery) mergeDirectory(hub string, dir *peerpb.Directory, asked time.Time) (changed []entry) {
 	nodes := d.roster()
 	isReplica := make(map[string]bool, len(nodes.replicas))
 	for _, id := range nodes.replicas {
@@ -215,7 +218,7 @@ func (d *Discovery) mergeDirectory(hub string, dir *pb.Directory, asked time.Tim
 // storeDirectory returns the entries of a hub's directory. It caches them, because a response has
 // them only when their version is new. ok is false if there are too many, or if their number does
 // not match the response's ages and indexes. d.mu must be held.
-func (d *Discovery) storeDirectory(hub string, dir *pb.Directory) (entries []entry, ok bool) {
+func (d *Discovery) storeDirectory(hub string, dir *peerpb.Directory) (entries []entry, ok bool) {
 	stored := d.directories[hub]
 	if stored.version != dir.GetVersion() {
 		stored = directoryCopy{version: dir.GetVersion()}

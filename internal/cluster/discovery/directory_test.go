@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 	"google.golang.org/grpc/metadata"
 
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/transport"
 )
 
@@ -33,7 +33,7 @@ func TestHello_OnlyMembersGetTheDirectory(t *testing.T) {
 		)
 		reply, err := n.Hello(
 			metadata.NewIncomingContext(t.Context(), md),
-			&pb.HelloRequest{NodeId: c.from, ClusterId: c.cluster, BootId: "b", WantDirectory: true},
+			&peerpb.HelloRequest{NodeId: c.from, ClusterId: c.cluster, BootId: "b", WantDirectory: true},
 		)
 		if err != nil || (reply.GetDirectory() != nil) != c.gets {
 			t.Errorf("%+v: %v, %v", c, reply.GetDirectory(), err)

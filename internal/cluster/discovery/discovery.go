@@ -19,9 +19,9 @@ import (
 	"github.com/hastate/hastate/fsm"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/cluster/recovery"
-	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/status/problem"
 	"github.com/hastate/hastate/internal/storage/datadir"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/transport"
 )
 
@@ -50,9 +50,9 @@ type Config struct {
 	// Answers reports whether a member has responded recently.
 	Answers func(raft.ServerID) bool
 	// MemberHello is Introduce plus what only members may know.
-	MemberHello func() *pb.HelloRequest
+	MemberHello func() *peerpb.HelloRequest
 	// OnHello receives each accepted Hello.
-	OnHello func(*pb.HelloRequest)
+	OnHello func(*peerpb.HelloRequest)
 	// OnForget receives the ID of each node that has left.
 	OnForget func(id string)
 	Clock    clock.Clock

@@ -18,24 +18,24 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/consensus/raftnode"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/storage/datadir"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // peerThat answers Join as a test wants.
 type peerThat struct {
-	pb.UnimplementedPeerServiceServer
+	peerpb.UnimplementedPeerServiceServer
 	id, cluster string
-	join        func() (*pb.JoinResponse, error)
+	join        func() (*peerpb.JoinResponse, error)
 }
 
-func (p peerThat) Hello(context.Context, *pb.HelloRequest) (*pb.HelloResponse, error) {
-	return &pb.HelloResponse{NodeId: p.id, BootId: "b", ClusterId: p.cluster, HasState: p.cluster != ""}, nil
+func (p peerThat) Hello(context.Context, *peerpb.HelloRequest) (*peerpb.HelloResponse, error) {
+	return &peerpb.HelloResponse{NodeId: p.id, BootId: "b", ClusterId: p.cluster, HasState: p.cluster != ""}, nil
 }
 
-func (p peerThat) Join(context.Context, *pb.JoinRequest) (*pb.JoinResponse, error) {
+func (p peerThat) Join(context.Context, *peerpb.JoinRequest) (*peerpb.JoinResponse, error) {
 	reply, err := p.join()
 	return reply, hastate.ToStatus(err)
 }
@@ -47,7 +47,7 @@ func servePeer(t *testing.T, p peerThat) string {
 		t.Fatal(err)
 	}
 	server, done := grpc.NewServer(), make(chan struct{})
-	pb.RegisterPeerServiceServer(server, p)
+	peerpb.RegisterPeerServiceServer(server, p)
 	go func() {
 		defer close(done)
 		_ = server.Serve(l) // it ends with Stop
@@ -85,7 +85,7 @@ func opens(t *testing.T, c config) testNode {
 	)
 	c.Ready, c.OnHello, c.OnForget = func() (bool, string) {
 		return true, ""
-	}, func(*pb.HelloRequest) {}, func(string) {}
+	}, func(*peerpb.HelloRequest) {}, func(string) {}
 	var err error
 	c.Dir, err = datadir.Open(
 		datadir.Config{

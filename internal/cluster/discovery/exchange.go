@@ -15,10 +15,10 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/base/timeralign"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/storage/datadir"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // ExchangeInterval is how often nodes greet each other.
@@ -38,7 +38,7 @@ func (d *Discovery) Exchange(ctx context.Context) error {
 	var greetings errgroup.Group
 	greetings.SetLimit(maxGreetings)
 	defer func() { _ = greetings.Wait() }() // they return no errors
-	timer := time.NewTimer(timeralign.In(d.GreetEvery))
+	timer := time.NewTimer(clock.InAligned(d.GreetEvery))
 	defer timer.Stop()
 	for {
 		regular := false
@@ -48,7 +48,7 @@ func (d *Discovery) Exchange(ctx context.Context) error {
 		case <-d.GreetDue:
 		case <-timer.C:
 			regular = true
-			timer.Reset(timeralign.In(d.GreetEvery))
+			timer.Reset(clock.InAligned(d.GreetEvery))
 		}
 		d.greetRound(ctx, &greetings, regular)
 	}
@@ -175,10 +175,10 @@ func (d *Discovery) CanLead(ctx context.Context, id raft.ServerID) error {
 }
 
 // client is the PeerService of another node, over the transport's connection.
-func (d *Discovery) client(id string) (pb.PeerServiceClient, error) {
+func (d *Discovery) client(id string) (peerpb.PeerServiceClient, error) {
 	conn, err := d.transport.Conn(raft.ServerID(id))
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", id, err)
 	}
-	return pb.NewPeerServiceClient(conn), nil
+	return peerpb.NewPeerServiceClient(conn), nil
 }

@@ -7,7 +7,7 @@ import (
 	"fmt"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/status/problem"
 )
 
 // removedAdvice is what a node says of itself after a recovery has removed it.

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/hastate/hastate/internal/cluster/recovery"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
 func TestFormerMember_IsReportedUntilItRejoins(t *testing.T) {
@@ -26,7 +26,7 @@ func TestFormerMember_IsReportedUntilItRejoins(t *testing.T) {
 		generation uint64
 		problems   int
 	}{{"n3", 0, 1}, {"n4", 5, 1}, {"n3", 5, 0}} {
-		err := n.checkGeneration(&pb.HelloRequest{NodeId: step.id, ClusterId: "c1", Generation: step.generation})
+		err := n.checkGeneration(&peerpb.HelloRequest{NodeId: step.id, ClusterId: "c1", Generation: step.generation})
 		got := n.foreign.problems(
 			n.cfg.Clock.Now(),
 		)

@@ -12,10 +12,10 @@ import (
 	"github.com/hashicorp/raft"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
-	"github.com/hastate/hastate/internal/base/neterr"
+	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/base/timeralign"
-	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/base/sockets"
+	"github.com/hastate/hastate/internal/status/problem"
 	"github.com/hastate/hastate/transport"
 )
 
@@ -52,7 +52,7 @@ func (d *Discovery) CertificateChanged() {
 func (d *Discovery) CheckHandshakes(ctx context.Context) error {
 	// Start at a random round, so that the replicas do not all check one voter at once.
 	round := rand.IntN(handshakeRounds) //nolint:gosec // not a secret
-	for retry.SleepOrWake(ctx, timeralign.In(handshakeEvery), d.handshakes.due) == nil {
+	for retry.SleepOrWake(ctx, clock.InAligned(handshakeEvery), d.handshakes.due) == nil {
 		d.checkHandshakeRound(ctx, round)
 		round++
 	}
@@ -104,7 +104,7 @@ func (d *Discovery) checkHandshake(ctx context.Context, id raft.ServerID) {
 		d.handshakes.rejected.Delete(id)
 		return
 	}
-	cause := neterr.RejectedHandshake(err)
+	cause := sockets.RejectedHandshake(err)
 	if cause == "" {
 		return // other errors say nothing about the certificates
 	}

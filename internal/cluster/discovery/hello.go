@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/state/feature"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/transport"
 )
 
@@ -50,9 +50,9 @@ func (d *Discovery) acceptGreeting(peer greeting) bool {
 }
 
 // Introduce returns this node's greeting.
-func (d *Discovery) Introduce() *pb.HelloRequest {
+func (d *Discovery) Introduce() *peerpb.HelloRequest {
 	applied, _ := d.machine.Applied()
-	return &pb.HelloRequest{
+	return &peerpb.HelloRequest{
 		NodeId:          d.cfg.NodeID,
 		Address:         d.cfg.Advertise,
 		ClusterId:       d.identity.ClusterID(),
@@ -72,7 +72,7 @@ func (d *Discovery) Introduce() *pb.HelloRequest {
 }
 
 // Hello answers another node's greeting with this node's own, and the addresses that it knows.
-func (d *Discovery) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloResponse, error) {
+func (d *Discovery) Hello(ctx context.Context, req *peerpb.HelloRequest) (*peerpb.HelloResponse, error) {
 	// Check the cluster first. A node of another cluster may have this node's ID, and an address
 	// that this cluster once had. It must not get the ID conflict that would stop it.
 	if err := d.checkSameCluster(req); err != nil {
@@ -80,7 +80,7 @@ func (d *Discovery) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloR
 	}
 	if d.checkGeneration(req) != nil {
 		me := d.Introduce() // enough for the caller to find out which of the two was removed
-		return &pb.HelloResponse{
+		return &peerpb.HelloResponse{
 			ClusterId:  me.GetClusterId(),
 			Generation: me.GetGeneration(),
 			Recovered:  me.GetRecovered(),
@@ -93,7 +93,7 @@ func (d *Discovery) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloR
 
 	// Learn from the greeting, unless this process has reached itself.
 	oldAddress, hadAddress := d.identity.Address(req.GetNodeId())
-	var directory *pb.Directory
+	var directory *peerpb.Directory
 	if req.GetNodeId() != d.cfg.NodeID {
 		if err := d.checkNotStale(req); err != nil {
 			return nil, err
@@ -116,7 +116,7 @@ func (d *Discovery) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloR
 	known[d.cfg.NodeID] = d.cfg.Advertise
 
 	leaderAddress, leaderID := d.Leader()
-	return &pb.HelloResponse{
+	return &peerpb.HelloResponse{
 		NodeId:          me.GetNodeId(),
 		Address:         me.GetAddress(),
 		ClusterId:       me.GetClusterId(),
@@ -145,7 +145,7 @@ func (d *Discovery) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloR
 // refuseDuplicate returns the error for another process with this node's ID. The two could vote
 // twice. ErrAlreadyExists stops or suspends the caller, so it gets Unavailable instead if it has
 // the better claim to the ID.
-func (d *Discovery) refuseDuplicate(req *pb.HelloRequest) error {
+func (d *Discovery) refuseDuplicate(req *peerpb.HelloRequest) error {
 	switch {
 	case req.GetAdmission() > d.identity.Admission(d.cfg.NodeID):
 		// The caller has replaced this node, which will learn of its removal from its peers.
@@ -191,7 +191,7 @@ func (d *Discovery) addressesFor(ctx context.Context) map[string]string {
 // answerMember handles the directory fields of a member's greeting. It returns the directory if it
 // was asked for, and nil otherwise. Only members may see it, because it has the gates' passes.
 // Membership is not checked here: Hello calls this only for a node that it trusts.
-func (d *Discovery) answerMember(ctx context.Context, req *pb.HelloRequest) *pb.Directory {
+func (d *Discovery) answerMember(ctx context.Context, req *peerpb.HelloRequest) *peerpb.Directory {
 	// Only the exchange within this cluster uses directories. A trusted node may also send a
 	// survey's Hello, or have no cluster yet.
 	isExchange := calledByID(ctx) // a survey calls an address, not a node ID
@@ -211,7 +211,7 @@ func (d *Discovery) answerMember(ctx context.Context, req *pb.HelloRequest) *pb.
 // meantForThisNode reports whether a Hello is meant for this node. It is in doubt only if a member
 // of a cluster calls a node that has none: the member may be searching for a lost peer whose
 // address this node has now, and must not recruit this node.
-func (d *Discovery) meantForThisNode(ctx context.Context, req *pb.HelloRequest) bool {
+func (d *Discovery) meantForThisNode(ctx context.Context, req *peerpb.HelloRequest) bool {
 	if d.identity.ClusterID() != "" || req.GetClusterId() == "" {
 		return true
 	}

@@ -14,7 +14,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/status/problem"
 	"github.com/hastate/hastate/internal/storage/datadir"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -24,25 +25,25 @@ import (
 // of its own attempt to join.
 func TestJoinExisting_WhileTheClusterBegins(t *testing.T) {
 	n := openNode(t)
-	var answer func() (*pb.JoinResponse, error)
-	seen := &pb.HelloResponse{
+	var answer func() (*peerpb.JoinResponse, error)
+	seen := &peerpb.HelloResponse{
 		NodeId:  "n1",
-		Address: servePeer(t, peerThat{join: func() (*pb.JoinResponse, error) { return answer() }}),
+		Address: servePeer(t, peerThat{join: func() (*peerpb.JoinResponse, error) { return answer() }}),
 	}
 
 	if err := n.identity.Pin("c1"); err != nil { // by the leader's first append
 		t.Fatal(err)
 	}
-	answer = func() (*pb.JoinResponse, error) { return &pb.JoinResponse{}, nil }
+	answer = func() (*peerpb.JoinResponse, error) { return &peerpb.JoinResponse{}, nil }
 	if why, err := n.joinExisting(t.Context(), seen); err != nil || why == "" {
 		t.Fatalf("an answer without a cluster id: %q, %v", why, err)
 	}
 
-	answer = func() (*pb.JoinResponse, error) { return nil, hastate.ErrPrecondition }
+	answer = func() (*peerpb.JoinResponse, error) { return nil, hastate.ErrPrecondition }
 	if _, err := n.joinExisting(t.Context(), seen); err == nil {
 		t.Fatal("a refusal of an empty node is not taken for one")
 	}
-	answer = func() (*pb.JoinResponse, error) {
+	answer = func() (*peerpb.JoinResponse, error) {
 		n.hadState = true // the log has come meanwhile
 		return nil, hastate.ErrPrecondition
 	}
@@ -50,7 +51,7 @@ func TestJoinExisting_WhileTheClusterBegins(t *testing.T) {
 		t.Fatalf("a refusal for being empty that is out of date: %q, %v", why, err)
 	}
 
-	answer = func() (*pb.JoinResponse, error) { return &pb.JoinResponse{ClusterId: "c2"}, nil }
+	answer = func() (*peerpb.JoinResponse, error) { return &peerpb.JoinResponse{ClusterId: "c2"}, nil }
 	if _, err := n.joinExisting(t.Context(), seen); err == nil || !strings.Contains(err.Error(), "c2") {
 		t.Fatalf("another cluster: %v", err)
 	}
@@ -64,7 +65,7 @@ func TestHello_OfAStranger(t *testing.T) {
 		t.Helper()
 		_, err := n.Hello(
 			t.Context(),
-			&pb.HelloRequest{NodeId: id, Address: address, ClusterId: cluster, BootId: "b"},
+			&peerpb.HelloRequest{NodeId: id, Address: address, ClusterId: cluster, BootId: "b"},
 		)
 		if err != nil {
 			t.Fatal(err)
@@ -100,7 +101,7 @@ func TestHello_OfItsTwin(t *testing.T) {
 	for cluster, want := range map[string]codes.Code{"": codes.AlreadyExists, "c1": codes.Unavailable} {
 		_, err := n.Hello(
 			t.Context(),
-			&pb.HelloRequest{NodeId: n.cfg.NodeID, Address: "twin:1", ClusterId: cluster, BootId: "b"},
+			&peerpb.HelloRequest{NodeId: n.cfg.NodeID, Address: "twin:1", ClusterId: cluster, BootId: "b"},
 		)
 		if got := status.Code(hastate.ToStatus(err)); got != want {
 			t.Errorf("one of cluster %q is told %v, want %v: %v", cluster, got, want, err)
@@ -114,7 +115,7 @@ func TestHello_OfANamesake(t *testing.T) {
 	n := inCluster(t)
 	_, err := n.Hello(
 		t.Context(),
-		&pb.HelloRequest{NodeId: n.cfg.NodeID, Address: "there:1", ClusterId: "another", BootId: "b"},
+		&peerpb.HelloRequest{NodeId: n.cfg.NodeID, Address: "there:1", ClusterId: "another", BootId: "b"},
 	)
 	if got := status.Code(hastate.ToStatus(err)); got != codes.FailedPrecondition {
 		t.Errorf("it is told %v: %v", got, err)
@@ -154,11 +155,11 @@ func inCluster(t *testing.T) testNode {
 	return n
 }
 
-func (n testNode) heard(t *testing.T, id, address string, admission uint64) (*pb.HelloResponse, error) {
+func (n testNode) heard(t *testing.T, id, address string, admission uint64) (*peerpb.HelloResponse, error) {
 	t.Helper()
 	return n.Hello(
 		t.Context(),
-		&pb.HelloRequest{
+		&peerpb.HelloRequest{
 			NodeId:    id,
 			Address:   address,
 			ClusterId: n.identity.ClusterID(),
@@ -191,7 +192,7 @@ func TestLearn_NoRoom(t *testing.T) {
 	for i := range datadir.MaxAddresses + 1 {
 		_, err := n.Hello(
 			t.Context(),
-			&pb.HelloRequest{NodeId: fmt.Sprintf("x%d", i), Address: "x:1", BootId: "b", BootstrapExpect: 3},
+			&peerpb.HelloRequest{NodeId: fmt.Sprintf("x%d", i), Address: "x:1", BootId: "b", BootstrapExpect: 3},
 		)
 		if err != nil {
 			t.Fatal(err)
@@ -209,7 +210,7 @@ func TestHello_FoundersRememberFewWaitingNodes(t *testing.T) {
 	for i := range 2 * maxSurveyAddresses {
 		_, err := n.Hello(
 			t.Context(),
-			&pb.HelloRequest{NodeId: fmt.Sprintf("x%d", i), Address: "x:1", BootId: "b"},
+			&peerpb.HelloRequest{NodeId: fmt.Sprintf("x%d", i), Address: "x:1", BootId: "b"},
 		)
 		if err != nil {
 			t.Fatal(err)
@@ -250,7 +251,7 @@ func TestHello_OfAReplacedNode(t *testing.T) {
 				t.Errorf("admission %d after 7: %v", admission, err)
 			}
 			_, err := n.Membership(nil).
-				Join(t.Context(), &pb.JoinRequest{NodeId: "n3", Address: "old:1", Admission: admission})
+				Join(t.Context(), &peerpb.JoinRequest{NodeId: "n3", Address: "old:1", Admission: admission})
 			if !errors.Is(err, hastate.ErrAlreadyExists) {
 				t.Errorf("join with admission %d after 7: %v", admission, err)
 			}
@@ -277,12 +278,12 @@ func TestJoinExisting_StaysAdmitted(t *testing.T) {
 			}
 		}
 	}
-	seen := &pb.HelloResponse{
+	seen := &peerpb.HelloResponse{
 		NodeId: "n1",
 		Address: servePeer(
 			t,
 			peerThat{
-				join: func() (*pb.JoinResponse, error) { return &pb.JoinResponse{ClusterId: "c1", Admission: 5}, nil },
+				join: func() (*peerpb.JoinResponse, error) { return &peerpb.JoinResponse{ClusterId: "c1", Admission: 5}, nil },
 			},
 		),
 	}
@@ -320,7 +321,7 @@ func TestFollowMembers_ForgetsStrangers(t *testing.T) {
 	if _, err := n.identity.Learn("n9", "n9:1", 0); err != nil {
 		t.Fatal(err)
 	}
-	n.notePeer(&pb.HelloRequest{NodeId: "n9"})
+	n.notePeer(&peerpb.HelloRequest{NodeId: "n9"})
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- n.FollowMembers(ctx) }()
@@ -342,7 +343,7 @@ func TestFollowMembers_ForgetsStrangers(t *testing.T) {
 func TestHello_WithOlderData(t *testing.T) {
 	n := inCluster(t)
 	hello := func(boot string, applied, last, admission uint64) error {
-		_, err := n.Hello(t.Context(), &pb.HelloRequest{
+		_, err := n.Hello(t.Context(), &peerpb.HelloRequest{
 			NodeId:       "n2",
 			Address:      "n2:1",
 			ClusterId:    n.identity.ClusterID(),

@@ -18,8 +18,8 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/state/feature"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/transport"
 )
 
@@ -153,7 +153,7 @@ func (d *Discovery) enterOnce(ctx context.Context, round int) (string, error) {
 
 // joinExisting asks to join the cluster of a node that has responded. It returns what this node
 // waits for next, or an error if the cluster refuses it permanently.
-func (d *Discovery) joinExisting(ctx context.Context, seen *pb.HelloResponse) (string, error) {
+func (d *Discovery) joinExisting(ctx context.Context, seen *peerpb.HelloResponse) (string, error) {
 	address := cmp.Or(seen.GetLeaderAddress(), seen.GetAddress())
 	reply, err := d.askToJoin(ctx, address)
 	switch status.Code(err) {
@@ -175,7 +175,7 @@ func (d *Discovery) joinExisting(ctx context.Context, seen *pb.HelloResponse) (s
 }
 
 // acceptAdmission saves the result of a successful Join, and returns what this node waits for next.
-func (d *Discovery) acceptAdmission(reply *pb.JoinResponse) (string, error) {
+func (d *Discovery) acceptAdmission(reply *peerpb.JoinResponse) (string, error) {
 	if reply.GetClusterId() == "" {
 		return "the cluster is still bootstrapping", nil
 	}
@@ -201,13 +201,13 @@ func isNotLeader(err error) bool {
 }
 
 // askToJoin sends a Join request to the cluster's leader at address.
-func (d *Discovery) askToJoin(ctx context.Context, address string) (reply *pb.JoinResponse, err error) {
+func (d *Discovery) askToJoin(ctx context.Context, address string) (reply *peerpb.JoinResponse, err error) {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
 	// A node of another cluster at that address refuses the request by its metadata.
 	ctx = transport.Outgoing(ctx, d.identity.ClusterID(), raft.ServerID(d.cfg.NodeID), "")
 	err = d.call(endpoint{address: address, dial: address}, func(conn *grpc.ClientConn) error {
-		reply, err = pb.NewPeerServiceClient(conn).Join(d.cfg.Generation.Outgoing(ctx), &pb.JoinRequest{
+		reply, err = peerpb.NewPeerServiceClient(conn).Join(d.cfg.Generation.Outgoing(ctx), &peerpb.JoinRequest{
 			NodeId:       d.cfg.NodeID,
 			Address:      d.cfg.Advertise,
 			Replica:      d.cfg.Replica,

@@ -5,22 +5,21 @@ package discovery
 import (
 	"context"
 
-	"github.com/hastate/hastate/internal/api"
 	"github.com/hastate/hastate/internal/cluster/member"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
-// membership wraps the leader's Join. It refuses a replaced node, and numbers each admission.
-type membership struct {
+// Membership wraps the leader's Join. It refuses a replaced node, and numbers each admission.
+type Membership struct {
 	*member.Membership
 	discovery *Discovery
 }
 
-// Join implements api.Membership.
-func (m membership) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinResponse, error) {
+// Join admits a node, unless another has taken its ID.
+func (m Membership) Join(ctx context.Context, req *peerpb.JoinRequest) (*peerpb.JoinResponse, error) {
 	// A node that comes with data may have been removed, and its ID given to another.
 	if !req.GetEmpty() {
-		err := m.discovery.checkReplaced(&pb.HelloRequest{
+		err := m.discovery.checkReplaced(&peerpb.HelloRequest{
 			NodeId:    req.GetNodeId(),
 			ClusterId: m.discovery.identity.ClusterID(),
 			Admission: req.GetAdmission(),
@@ -42,6 +41,6 @@ func (m membership) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinResp
 }
 
 // Membership wraps the leader's side of a join.
-func (d *Discovery) Membership(inner *member.Membership) api.Membership {
-	return membership{Membership: inner, discovery: d}
+func (d *Discovery) Membership(inner *member.Membership) Membership {
+	return Membership{Membership: inner, discovery: d}
 }

@@ -11,9 +11,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/base/timeralign"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
 // maxSurveyInterval is the longest time between two searches for a member that does not respond.
@@ -28,7 +28,7 @@ func (d *Discovery) rediscover(ctx context.Context) error {
 		return err
 	}
 	schedule := searchSchedule{backoff: retry.Backoff{First: recheckInterval, Max: maxSurveyInterval}}
-	for retry.Sleep(ctx, timeralign.In(recheckInterval)) == nil {
+	for retry.Sleep(ctx, clock.InAligned(recheckInterval)) == nil {
 		if err := d.searchIfDue(ctx, &schedule); err != nil {
 			return err
 		}
@@ -186,7 +186,7 @@ func (d *Discovery) searchForLeader(ctx context.Context, warn bool) error {
 
 // leaderIn returns the response of a leader that another node follows, or nil. A leader that has
 // not responded itself does not count, because its address may have passed to another cluster.
-func (d *Discovery) leaderIn(result *survey) *pb.HelloResponse {
+func (d *Discovery) leaderIn(result *survey) *peerpb.HelloResponse {
 	for _, answer := range result.answers {
 		if answer.GetClusterId() == "" || answer.GetLeaderAddress() == "" || answer.GetLeaderId() == d.cfg.NodeID {
 			continue

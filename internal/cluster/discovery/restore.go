@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/transport"
@@ -43,7 +44,7 @@ func (d *Discovery) CheckRestored() error {
 // mayBootstrapWith reports whether this node may count a peer as a founder, and notes whether the
 // peer restores a backup. A node that restores must not count one that does not: a peer of release
 // 0.1.0 would not notice the difference, and start empty.
-func (d *Discovery) mayBootstrapWith(peer *pb.HelloResponse) bool {
+func (d *Discovery) mayBootstrapWith(peer *peerpb.HelloResponse) bool {
 	if peer.GetRestores() {
 		d.peerRestores.Store(true)
 	}
@@ -51,7 +52,7 @@ func (d *Discovery) mayBootstrapWith(peer *pb.HelloResponse) bool {
 }
 
 // restoreMismatch says why founders that disagree about restoring must wait, empty if they agree.
-func (d *Discovery) restoreMismatch(ids []string, answers map[string]*pb.HelloResponse) string {
+func (d *Discovery) restoreMismatch(ids []string, answers map[string]*peerpb.HelloResponse) string {
 	// Find the founders that do not restore. They must be none or all.
 	without := slices.DeleteFunc(slices.Clone(ids), func(id string) bool {
 		return answers[id].GetRestores() || (id == d.cfg.NodeID && d.cfg.Restore != nil)
@@ -65,7 +66,7 @@ func (d *Discovery) restoreMismatch(ids []string, answers map[string]*pb.HelloRe
 }
 
 // waitingFor says that another founder bootstraps, and how far it is with a restore.
-func waitingFor(founder *pb.HelloResponse) string {
+func waitingFor(founder *peerpb.HelloResponse) string {
 	if problem := founder.GetJoinProblem(); founder.GetRestores() && problem != "" {
 		return fmt.Sprintf("waiting for node %s to restore a backup; it reports %.2000q", founder.GetNodeId(), problem)
 	}
@@ -77,7 +78,7 @@ func waitingFor(founder *pb.HelloResponse) string {
 func (d *Discovery) bootstrapRestored(
 	ctx context.Context,
 	ids []string,
-	answers map[string]*pb.HelloResponse,
+	answers map[string]*peerpb.HelloResponse,
 ) (string, error) {
 	// Connect to the other founders. The cluster starts at the lowest feature level of any of them.
 	first := &pb.InitCluster{ClusterId: cmp.Or(d.identity.ClusterID(), newClusterID()), FeatureLevel: feature.Highest}

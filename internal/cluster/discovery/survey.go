@@ -14,20 +14,20 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
 // response is the outcome of a Hello to one endpoint.
 type response struct {
 	endpoint
-	hello *pb.HelloResponse
+	hello *peerpb.HelloResponse
 	err   error
 }
 
 // survey is what one round of Hello requests has found.
 type survey struct {
 	// answers are by node ID.
-	answers map[string]*pb.HelloResponse
+	answers map[string]*peerpb.HelloResponse
 	// joinClusters maps the clusters that answered at the join addresses to one such address.
 	joinClusters map[string]string
 	// troubles has a line for each endpoint that gave no usable answer.
@@ -48,7 +48,7 @@ func (s *survey) trouble() string {
 // the responses name, but not to the addresses in skip. It learns where each responder is. An error
 // is a local one: a peer's error is part of the result.
 func (d *Discovery) runSurvey(ctx context.Context, skip ...string) (*survey, error) {
-	result := &survey{answers: map[string]*pb.HelloResponse{}, joinClusters: map[string]string{}}
+	result := &survey{answers: map[string]*peerpb.HelloResponse{}, joinClusters: map[string]string{}}
 	asked := map[string]bool{d.cfg.Advertise: true}
 	next := slices.Concat(d.cfg.Join, d.memberAddresses())
 	for len(next) > 0 {
@@ -76,7 +76,7 @@ func (d *Discovery) runSurvey(ctx context.Context, skip ...string) (*survey, err
 
 // nextAddressesIn returns the addresses in a response that a survey asks next, normally all that
 // the responder knows.
-func (d *Discovery) nextAddressesIn(hello *pb.HelloResponse) []string {
+func (d *Discovery) nextAddressesIn(hello *peerpb.HelloResponse) []string {
 	// A new node that only joins has found enough with a founder or the leader's address. It asks
 	// only the leader, and any address on record for its own ID, where a duplicate may run.
 	// Otherwise a whole fleet would call the first few nodes that joined.
@@ -144,7 +144,7 @@ func (d *Discovery) addResponse(result *survey, resp response) (bool, error) {
 
 // countFounder counts a response toward this node's admission if it is from a founder without data,
 // and saves the admission once all founders have responded.
-func (d *Discovery) countFounder(reply *pb.HelloResponse) error {
+func (d *Discovery) countFounder(reply *peerpb.HelloResponse) error {
 	isEmptyFounder := !reply.GetHasState() && reply.GetBootstrapExpect() > 0
 	if !isEmptyFounder || !d.mayBootstrapWith(reply) {
 		return nil
@@ -202,7 +202,7 @@ func (d *Discovery) helloAll(ctx context.Context, addresses []string) []response
 }
 
 // HelloTo sends a Hello to an address over a new connection, since the node there is unknown.
-func (d *Discovery) HelloTo(ctx context.Context, address string) (*pb.HelloResponse, error) {
+func (d *Discovery) HelloTo(ctx context.Context, address string) (*peerpb.HelloResponse, error) {
 	conn, err := d.Dial(address)
 	if err != nil {
 		return nil, err
@@ -221,10 +221,10 @@ func (d *Discovery) helloAt(ctx context.Context, target endpoint) response {
 }
 
 // hello sends a survey's Hello. It fails if a recovery has separated the two nodes.
-func (d *Discovery) hello(ctx context.Context, conn *grpc.ClientConn) (*pb.HelloResponse, error) {
+func (d *Discovery) hello(ctx context.Context, conn *grpc.ClientConn) (*peerpb.HelloResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
 	defer cancel()
-	hello, err := pb.NewPeerServiceClient(conn).Hello(ctx, d.Introduce())
+	hello, err := peerpb.NewPeerServiceClient(conn).Hello(ctx, d.Introduce())
 	if err == nil {
 		err = d.checkGeneration(hello)
 	}

@@ -18,8 +18,8 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/testutil/wait"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/transport"
 )
 
@@ -91,7 +91,7 @@ func TestEnter_NoSecondCluster(t *testing.T) {
 	for to, bootstraps := range map[string]bool{"n1": false, "": true} {
 		n := opens(t, single(t.TempDir()))
 		md, _ := metadata.FromOutgoingContext(transport.Outgoing(t.Context(), "c1", "n2", raft.ServerID(to)))
-		hello := &pb.HelloRequest{NodeId: "n2", Address: "127.0.0.1:1", ClusterId: "c1", BootId: "b"}
+		hello := &peerpb.HelloRequest{NodeId: "n2", Address: "127.0.0.1:1", ClusterId: "c1", BootId: "b"}
 		if _, err := n.Hello(metadata.NewIncomingContext(t.Context(), md), hello); err != nil {
 			t.Fatal(err)
 		}

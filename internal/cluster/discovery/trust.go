@@ -10,11 +10,12 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // checkSameCluster refuses a node of another cluster, and a node with an invalid ID.
-func (d *Discovery) checkSameCluster(req *pb.HelloRequest) error {
+func (d *Discovery) checkSameCluster(req *peerpb.HelloRequest) error {
 	mine := d.identity.ClusterID()
 	if mine != "" && req.GetClusterId() != "" && req.GetClusterId() != mine {
 		d.noteForeignCaller(req)

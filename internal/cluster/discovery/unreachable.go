@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate/internal/base/clock"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
 // silenceTTL is how long a cause is reported after it was last seen. It bridges the attempts that
@@ -46,7 +46,7 @@ func (d *Discovery) SilenceCause(id string) string {
 
 // diagnoseSilence records why a member does not take part, if the outcome of a Hello shows a cause.
 // A success without one clears the record. A failure without one leaves the last cause in place.
-func (d *Discovery) diagnoseSilence(ctx context.Context, id string, reply *pb.HelloResponse, err error) {
+func (d *Discovery) diagnoseSilence(ctx context.Context, id string, reply *peerpb.HelloResponse, err error) {
 	cause := d.causeInOutcome(ctx, id, reply, err)
 	switch {
 	case cause != "":
@@ -57,7 +57,7 @@ func (d *Discovery) diagnoseSilence(ctx context.Context, id string, reply *pb.He
 }
 
 // causeInOutcome returns why a member does not take part, as far as the outcome of a Hello shows.
-func (d *Discovery) causeInOutcome(ctx context.Context, id string, reply *pb.HelloResponse, err error) string {
+func (d *Discovery) causeInOutcome(ctx context.Context, id string, reply *peerpb.HelloResponse, err error) string {
 	if err != nil {
 		return causeOfSilence(id, d.AddressOf(raft.ServerID(id)), err)
 	}
@@ -80,7 +80,7 @@ func (d *Discovery) causeInOutcome(ctx context.Context, id string, reply *pb.Hel
 func (d *Discovery) suspensionOf(ctx context.Context, id string) string {
 	client, err := d.client(id)
 	if err == nil {
-		_, err = client.Canvass(ctx, &pb.CanvassRequest{})
+		_, err = client.Canvass(ctx, &peerpb.CanvassRequest{})
 	}
 	return causeOfSilence(id, d.AddressOf(raft.ServerID(id)), err)
 }

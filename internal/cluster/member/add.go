@@ -14,12 +14,13 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // Join takes in a node that asks for it, or finds that it belongs here already.
 // A refusal that may not stand for long is UNAVAILABLE: the node is to ask again.
-func (m *Membership) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinResponse, error) {
+func (m *Membership) Join(ctx context.Context, req *peerpb.JoinRequest) (*peerpb.JoinResponse, error) {
 	var cluster string
 	err := m.change(ctx, func(ctx context.Context, p *plan) error {
 		// A new cluster's first leader has yet to write it: the answer pins the node.
@@ -47,7 +48,7 @@ func (m *Membership) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinRes
 	case err != nil:
 		return nil, err
 	}
-	return &pb.JoinResponse{ClusterId: cluster}, nil
+	return &peerpb.JoinResponse{ClusterId: cluster}, nil
 }
 
 // Add takes in a running, empty node that an operator names.
@@ -85,7 +86,7 @@ func (m *Membership) Add(ctx context.Context, id, address string, replica bool) 
 }
 
 // comeBack is a member that asks to join.
-func (m *Membership) comeBack(ctx context.Context, p *plan, s raft.Server, req *pb.JoinRequest) error {
+func (m *Membership) comeBack(ctx context.Context, p *plan, s raft.Server, req *peerpb.JoinRequest) error {
 	rec := p.records[s.ID]
 	if err := m.notTwice(ctx, s.ID, rec.GetAddress(), req.GetAddress()); err != nil {
 		return err
@@ -203,7 +204,7 @@ func (m *Membership) mayInherit(id string) error {
 }
 
 // inspect checks that the newcomer is who it is said to be, empty, and new enough.
-func (m *Membership) inspect(ctx context.Context, id, address string) (*pb.HelloResponse, error) {
+func (m *Membership) inspect(ctx context.Context, id, address string) (*peerpb.HelloResponse, error) {
 	hello, err := m.cfg.Greet(ctx, address)
 	if err != nil {
 		return nil, later(

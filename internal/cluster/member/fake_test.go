@@ -18,6 +18,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -41,7 +42,7 @@ type world struct {
 	instances []*pb.Instance
 	answered  map[raft.ServerID]clock.Instant
 	seen      map[raft.ServerID]Seen
-	at        map[string]*pb.HelloResponse // who answers where
+	at        map[string]*peerpb.HelloResponse // who answers where
 	did       []string
 	raftErr   error
 	transfer  func(to raft.ServerID) error
@@ -56,7 +57,7 @@ func newWorld(voters ...raft.ServerID) *world {
 	w := &world{
 		state: raft.Leader, leader: "n1", term: 3, barrier: 3, commit: 10_000, index: 7,
 		records: map[string]*pb.Member{}, answered: map[raft.ServerID]clock.Instant{}, seen: map[raft.ServerID]Seen{},
-		at: map[string]*pb.HelloResponse{},
+		at: map[string]*peerpb.HelloResponse{},
 	}
 	w.clock.Advance(time.Hour)
 	for _, id := range voters {
@@ -71,7 +72,7 @@ func (w *world) add(id raft.ServerID, s raft.ServerSuffrage) {
 	w.records[string(id)] = &pb.Member{NodeId: string(id), Address: addr(id), Role: roleOf(s), Version: "v1"}
 	w.answered[id] = w.clock.Now()
 	w.seen[id] = Seen{Applied: w.commit, Version: "v1"}
-	w.at[addr(id)] = &pb.HelloResponse{
+	w.at[addr(id)] = &peerpb.HelloResponse{
 		NodeId:    string(id),
 		BootId:    "boot-" + string(id),
 		ClusterId: "c1",
@@ -81,7 +82,7 @@ func (w *world) add(id raft.ServerID, s raft.ServerSuffrage) {
 
 // newcomer is an empty node that runs at address.
 func (w *world) newcomer(id, address string) {
-	w.at[address] = &pb.HelloResponse{NodeId: id, BootId: "boot-" + id}
+	w.at[address] = &peerpb.HelloResponse{NodeId: id, BootId: "boot-" + id}
 }
 
 // silence makes nodes stop answering.
@@ -282,7 +283,7 @@ func (w *world) LastAnswered(id raft.ServerID) (clock.Instant, bool) {
 	return at, ok
 }
 
-func (w *world) greet(_ context.Context, address string) (*pb.HelloResponse, error) {
+func (w *world) greet(_ context.Context, address string) (*peerpb.HelloResponse, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if h, ok := w.at[address]; ok {

@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -148,7 +149,7 @@ func (m *Membership) allSupport(ctx context.Context, p *plan, level uint32) erro
 // answer is the outcome of a Hello to one member.
 type answer struct {
 	id    raft.ServerID
-	hello *pb.HelloResponse
+	hello *peerpb.HelloResponse
 	err   error
 }
 

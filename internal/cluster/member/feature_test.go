@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -125,7 +126,7 @@ func TestUpgrade_NamesEveryObstacle(t *testing.T) {
 func TestUpgrade_LeadershipLostWhileAsking(t *testing.T) {
 	w := newWorld("n1", "n2").upgraded("n2")
 	m := newMembership(t, w)
-	m.cfg.Greet = func(ctx context.Context, address string) (*pb.HelloResponse, error) {
+	m.cfg.Greet = func(ctx context.Context, address string) (*peerpb.HelloResponse, error) {
 		w.locked(func() { w.state, w.leader = raft.Follower, "n2" })
 		return w.greet(ctx, address)
 	}
@@ -143,7 +144,7 @@ func TestJoin_BelowTheLevel(t *testing.T) {
 	w.newcomer("n4", addr("n4"))
 	m := newMembership(t, w)
 	for _, id := range []string{"n4", "n2"} { // a new node, and a member that was rolled back
-		_, err := m.Join(t.Context(), &pb.JoinRequest{NodeId: id, Address: id + ":1", Empty: id == "n4"})
+		_, err := m.Join(t.Context(), &peerpb.JoinRequest{NodeId: id, Address: id + ":1", Empty: id == "n4"})
 		wantRefusal(t, err, fmt.Sprintf(refusal, id))
 	}
 	_, err := m.Add(t.Context(), "n4", addr("n4"), false)
@@ -152,7 +153,7 @@ func TestJoin_BelowTheLevel(t *testing.T) {
 		t.Errorf("did %q", w.story())
 	}
 	w.upgraded("n4")
-	_, err = m.Join(t.Context(), &pb.JoinRequest{
+	_, err = m.Join(t.Context(), &peerpb.JoinRequest{
 		NodeId:       "n4",
 		Address:      addr("n4"),
 		Empty:        true,
@@ -176,7 +177,7 @@ func TestJoin_RacesWithAnUpgrade(t *testing.T) {
 	w.newcomer("n4", addr("n4"))
 	m := newMembership(t, w)
 	m.cfg.Proposer = lateUpgrade{w}
-	_, err := m.Join(t.Context(), &pb.JoinRequest{NodeId: "n4", Address: addr("n4"), Empty: true})
+	_, err := m.Join(t.Context(), &peerpb.JoinRequest{NodeId: "n4", Address: addr("n4"), Empty: true})
 	wantRefusal(t, err, "supports only feature level 1")
 	if strings.Contains(w.story(), "nonvoter") {
 		t.Errorf("did %q", w.story())

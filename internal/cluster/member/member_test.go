@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -99,8 +100,8 @@ func TestAdd_Refusals(t *testing.T) {
 	w := newWorld("n1", "n2", "n3")
 	m := newMembership(t, w)
 	w.newcomer("n4", "n4:1")
-	w.at["far:1"] = &pb.HelloResponse{NodeId: "n5", ClusterId: "c2", HasState: true}
-	w.at["old:1"] = &pb.HelloResponse{NodeId: "n6", ClusterId: "c1", HasState: true}
+	w.at["far:1"] = &peerpb.HelloResponse{NodeId: "n5", ClusterId: "c2", HasState: true}
+	w.at["old:1"] = &peerpb.HelloResponse{NodeId: "n6", ClusterId: "c1", HasState: true}
 	for _, c := range []struct{ id, address, say string }{
 		{"n7", "n4:1", "is n4, not n7"},
 		{"n7", "nowhere:1", "no response at"},
@@ -128,7 +129,7 @@ func TestJoin(t *testing.T) {
 	m := newMembership(t, w)
 	w.newcomer("n4", "n4:1")
 	join := func(id, address string, empty bool) error {
-		_, err := m.Join(t.Context(), &pb.JoinRequest{NodeId: id, Address: address, Empty: empty, Version: "v1"})
+		_, err := m.Join(t.Context(), &peerpb.JoinRequest{NodeId: id, Address: address, Empty: empty, Version: "v1"})
 		return err
 	}
 	// Before the cluster id is in the log there is nothing to be pinned to.
@@ -162,7 +163,7 @@ func TestJoin(t *testing.T) {
 		t.Fatal(err)
 	}
 	// Another process with the id of a running one.
-	w.locked(func() { w.at["twin:1"] = &pb.HelloResponse{NodeId: "n2", BootId: "other"} })
+	w.locked(func() { w.at["twin:1"] = &peerpb.HelloResponse{NodeId: "n2", BootId: "other"} })
 	err = join("n2", "twin:1", false)
 	wantIs(t, err, hastate.ErrAlreadyExists)
 	if !strings.Contains(err.Error(), "in use by another running process at n2:1") {

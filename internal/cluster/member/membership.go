@@ -16,7 +16,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/clock"
-	"github.com/hastate/hastate/internal/cluster/replicalag"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -102,7 +102,7 @@ type Config struct {
 	// Seen tells what a node last said of itself.
 	Seen func(id raft.ServerID) (Seen, bool)
 	// Greet asks who answers at an address.
-	Greet func(ctx context.Context, address string) (*pb.HelloResponse, error)
+	Greet func(ctx context.Context, address string) (*peerpb.HelloResponse, error)
 	// CanLead returns when a node could lead at once: it answers now and has the log. The error
 	// says why it cannot by the end of ctx.
 	CanLead func(ctx context.Context, id raft.ServerID) error
@@ -126,7 +126,7 @@ type Config struct {
 	// replacement; 0: never.
 	DeadVoterTimeout time.Duration
 	// Lag is what ReplicaLag measures with.
-	Lag    replicalag.Meter
+	Lag    LagMeter
 	Logger *slog.Logger
 }
 

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/base/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -34,7 +34,7 @@ func (m *Membership) Reconcile(ctx context.Context) error {
 				}
 			}
 		}
-		if retry.Sleep(ctx, timeralign.In(m.cfg.Interval)) != nil {
+		if retry.Sleep(ctx, clock.InAligned(m.cfg.Interval)) != nil {
 			return nil
 		}
 	}

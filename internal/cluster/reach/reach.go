@@ -13,7 +13,6 @@ import (
 
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/base/timeralign"
 	"github.com/hastate/hastate/internal/cluster/member"
 	"github.com/hastate/hastate/internal/primary/coordinate"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -53,7 +52,7 @@ func (r Monitor) Run(ctx context.Context) error {
 		next      string
 		looks     int
 	)
-	for retry.Sleep(ctx, timeralign.In(reachInterval)) == nil {
+	for retry.Sleep(ctx, clock.InAligned(reachInterval)) == nil {
 		to := ""
 		if c := r.Coordinator(); c != nil && r.Clock.Now() >= notBefore {
 			to = r.whoReachesMore(ctx, c.Stranded())

@@ -9,7 +9,6 @@ import (
 
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/base/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -34,7 +33,7 @@ type SlowDisk struct {
 
 // Run checks the disk until ctx ends.
 func (s SlowDisk) Run(ctx context.Context) error {
-	for retry.Sleep(ctx, timeralign.In(reachInterval)) == nil {
+	for retry.Sleep(ctx, clock.InAligned(reachInterval)) == nil {
 		own := s.Latency()
 		if own < s.Limit || !s.Leading() {
 			continue

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -26,8 +27,8 @@ type fakePeers struct {
 	listeners map[string]*bufconn.Listener
 }
 
-func (fakePeers) Introduce() *pb.HelloRequest {
-	return &pb.HelloRequest{NodeId: "n1", Address: "n1", ClusterId: "c"}
+func (fakePeers) Introduce() *peerpb.HelloRequest {
+	return &peerpb.HelloRequest{NodeId: "n1", Address: "n1", ClusterId: "c"}
 }
 
 func (f fakePeers) Dial(address string) (*grpc.ClientConn, error) {

@@ -21,10 +21,11 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/internal/base/iolock"
-	"github.com/hastate/hastate/internal/base/neterr"
-	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/base/sockets"
+	"github.com/hastate/hastate/internal/base/tasks"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/state/feature"
+	"github.com/hastate/hastate/internal/status/problem"
 	"github.com/hastate/hastate/internal/storage/datadir"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/transport"
@@ -35,7 +36,7 @@ var errOvertaken = fmt.Errorf("%w: an election or another recovery has interfere
 // Peers is how a node reaches the others. discovery.Discovery implements it.
 type Peers interface {
 	Dial(address string) (*grpc.ClientConn, error)
-	Introduce() *pb.HelloRequest
+	Introduce() *peerpb.HelloRequest
 	AddressOf(raft.ServerID) string
 	// Conflict says why this node is suspended for a conflict over its ID, empty if it is not.
 	Conflict() string
@@ -56,7 +57,7 @@ type Node struct {
 	Logger  *slog.Logger
 
 	// changing is held during Prepare and Lead.
-	changing iolock.Mutex
+	changing tasks.IOMutex
 }
 
 // Problems has one while a recovery is unfinished.
@@ -200,7 +201,7 @@ type answer struct {
 // running reports whether a node that gave no answer has still shown that it is running.
 func (a answer) running() bool {
 	return errors.Is(a.err, errHangsUp) ||
-		neterr.RejectedHandshake(a.err) != "" ||
+		sockets.RejectedHandshake(a.err) != "" ||
 		a.connected && status.Code(a.err) == codes.DeadlineExceeded
 }
 
@@ -229,7 +230,7 @@ func (n *Node) inspectAll(ctx context.Context, addresses, probe []string) []answ
 				grpc.Peer(&server),
 			)
 			if status.Code(err) == codes.Unavailable &&
-				neterr.RejectedHandshake(err) == "" &&
+				sockets.RejectedHandshake(err) == "" &&
 				answersTLS(ctx, address) {
 				err = errHangsUp
 			}

@@ -11,13 +11,14 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // writeAnswer is what the leader tells a node about one command. A text that is not
 // UTF-8 would break the stream, and leave all other commands on it unanswered.
-func writeAnswer(id uint64, res *pb.Result, err error) *pb.ForwardResponse_Item {
-	a := &pb.ForwardResponse_Item{Id: id}
+func writeAnswer(id uint64, res *pb.Result, err error) *peerpb.ForwardResponse_Item {
+	a := &peerpb.ForwardResponse_Item{Id: id}
 	text := func(s string) string { return strings.ToValidUTF8(s, "\uFFFD") }
 	var limit *hastate.LimitError
 	switch {
@@ -61,7 +62,7 @@ func errDeclined(node raft.ServerID, why string) error {
 }
 
 // answersThatFit is how many of batch, at least one, make one message.
-func answersThatFit(batch []*pb.ForwardResponse_Item) int {
+func answersThatFit(batch []*peerpb.ForwardResponse_Item) int {
 	size := 0
 	for i, a := range batch {
 		size += proto.Size(a) + 8

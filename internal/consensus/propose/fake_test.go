@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -195,11 +196,11 @@ func (p *fakePeers) Conn(id raft.ServerID) (*grpc.ClientConn, error) {
 }
 
 type peerServer struct {
-	pb.UnimplementedPeerServiceServer
+	peerpb.UnimplementedPeerServiceServer
 	node *Node
 }
 
-func (s *peerServer) Forward(stream pb.PeerService_ForwardServer) error {
+func (s *peerServer) Forward(stream peerpb.PeerService_ForwardServer) error {
 	return s.node.ServeForward(stream)
 }
 
@@ -222,11 +223,11 @@ func (p *fakePeers) lose(tb testing.TB, id raft.ServerID) {
 }
 
 // serve makes node reachable for the users of p; stop cuts it off.
-func (p *fakePeers) serve(tb testing.TB, id raft.ServerID, srv pb.PeerServiceServer) (stop func()) {
+func (p *fakePeers) serve(tb testing.TB, id raft.ServerID, srv peerpb.PeerServiceServer) (stop func()) {
 	tb.Helper()
 	lis := bufconn.Listen(1 << 20)
 	gs := grpc.NewServer()
-	pb.RegisterPeerServiceServer(gs, srv)
+	peerpb.RegisterPeerServiceServer(gs, srv)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)

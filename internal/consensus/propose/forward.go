@@ -12,7 +12,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/retry"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
 // maxMessageItems and maxMessageBytes bound one ForwardRequest.
@@ -138,7 +138,7 @@ func (f *forwarder) open(ctx context.Context, leader raft.ServerID) (*lane, erro
 	ctx, cancel := context.WithCancel(ctx)
 	limit := time.AfterFunc(f.cfg.Dial, cancel)
 	f.setOpening(leader, cancel)
-	stream, err := pb.NewPeerServiceClient(conn).Forward(ctx)
+	stream, err := peerpb.NewPeerServiceClient(conn).Forward(ctx)
 	f.setOpening("", nil)
 	if err != nil {
 		limit.Stop()

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -78,7 +79,7 @@ func FuzzAnswer(f *testing.F) {
 		if merr != nil {
 			t.Fatalf("%v cannot be sent: %v", err, merr)
 		}
-		got := &pb.ForwardResponse_Item{}
+		got := &peerpb.ForwardResponse_Item{}
 		if err := proto.Unmarshal(b, got); err != nil || !proto.Equal(got, a) {
 			t.Fatalf("%v arrives as %v, %v", a, got, err)
 		}

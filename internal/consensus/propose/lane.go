@@ -12,13 +12,14 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // lane is one stream to one leader and what was sent on it.
 type lane struct {
 	leader raft.ServerID
-	stream pb.PeerService_ForwardClient
+	stream peerpb.PeerService_ForwardClient
 	// cancel ends the stream and with it the receiver.
 	cancel context.CancelFunc
 	// answered is called after each message of answers.
@@ -50,7 +51,7 @@ func (l *lane) isBroken() bool {
 // send sends claimed items. From its first line on they count as sent: a Send
 // that fails may have reached the leader.
 func (l *lane) send(items []*item, nextID *uint64) {
-	msg := &pb.ForwardRequest{Items: make([]*pb.ForwardRequest_Item, len(items))}
+	msg := &peerpb.ForwardRequest{Items: make([]*peerpb.ForwardRequest_Item, len(items))}
 	l.mu.Lock()
 	if l.broken {
 		l.mu.Unlock()
@@ -60,7 +61,7 @@ func (l *lane) send(items []*item, nextID *uint64) {
 	for i, it := range items {
 		*nextID++
 		l.sent[*nextID] = it
-		msg.Items[i] = &pb.ForwardRequest_Item{Id: *nextID, Command: it.cmd}
+		msg.Items[i] = &peerpb.ForwardRequest_Item{Id: *nextID, Command: it.cmd}
 	}
 	l.sending = time.Now()
 	l.mu.Unlock()
@@ -149,7 +150,7 @@ func (l *lane) expire(now time.Time) {
 }
 
 // readAnswer turns the leader's answer into what the caller is told.
-func readAnswer(a *pb.ForwardResponse_Item, leader raft.ServerID) (*pb.Result, error) {
+func readAnswer(a *peerpb.ForwardResponse_Item, leader raft.ServerID) (*pb.Result, error) {
 	res := a.GetResult()
 	switch {
 	case a.GetOutcomeUnknown():

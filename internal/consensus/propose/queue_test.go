@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -92,10 +93,10 @@ func TestNode_LeasesNeedNoRoom(t *testing.T) {
 
 // deaf takes streams and reads nothing of them.
 type deaf struct {
-	pb.UnimplementedPeerServiceServer
+	peerpb.UnimplementedPeerServiceServer
 }
 
-func (deaf) Forward(stream pb.PeerService_ForwardServer) error {
+func (deaf) Forward(stream peerpb.PeerService_ForwardServer) error {
 	<-stream.Context().Done()
 	return nil
 }

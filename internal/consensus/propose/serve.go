@@ -10,6 +10,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -19,7 +20,7 @@ const maxServed = 32 << 10
 
 // ServeForward is the server side of PeerService.Forward. It proposes here and
 // never forwards on: a command cannot travel in a circle.
-func (n *Node) ServeForward(stream pb.PeerService_ForwardServer) error {
+func (n *Node) ServeForward(stream peerpb.PeerService_ForwardServer) error {
 	s := &served{stream: stream, wake: make(chan struct{}, 1)}
 	s.room = sync.NewCond(&s.mu)
 	var sender sync.WaitGroup
@@ -32,7 +33,7 @@ func (n *Node) ServeForward(stream pb.PeerService_ForwardServer) error {
 
 // served is one stream of another node.
 type served struct {
-	stream pb.PeerService_ForwardServer
+	stream peerpb.PeerService_ForwardServer
 	// wake has room for one token: there is something to send, or the end.
 	wake chan struct{}
 
@@ -43,7 +44,7 @@ type served struct {
 	// open counts the commands that were received and whose answer the sender has
 	// not taken.
 	open int
-	out  []*pb.ForwardResponse_Item
+	out  []*peerpb.ForwardResponse_Item
 	// closed is set once the other side sends no more.
 	closed bool
 	// aborted is set if it does not receive either.
@@ -90,7 +91,7 @@ func (s *served) admit() bool {
 	return !s.aborted
 }
 
-func (s *served) answer(a *pb.ForwardResponse_Item) {
+func (s *served) answer(a *peerpb.ForwardResponse_Item) {
 	s.mu.Lock()
 	if !s.aborted {
 		s.out = append(s.out, a)
@@ -125,7 +126,7 @@ func (s *served) sendAnswers() {
 		batch, end := s.takeAnswers()
 		for len(batch) > 0 {
 			n := answersThatFit(batch)
-			if s.stream.Send(&pb.ForwardResponse{Items: batch[:n]}) != nil {
+			if s.stream.Send(&peerpb.ForwardResponse{Items: batch[:n]}) != nil {
 				s.close(true)
 				return
 			}
@@ -137,7 +138,7 @@ func (s *served) sendAnswers() {
 	}
 }
 
-func (s *served) takeAnswers() (batch []*pb.ForwardResponse_Item, end bool) {
+func (s *served) takeAnswers() (batch []*peerpb.ForwardResponse_Item, end bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	batch = s.out

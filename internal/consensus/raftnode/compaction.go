@@ -10,8 +10,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/base/timeralign"
 )
 
 const (
@@ -24,7 +24,7 @@ const (
 // Compact bounds the log in bytes, until ctx ends: it would take the disk, and the next
 // start would read all of it. Raft counts entries alone.
 func (n *Node) Compact(ctx context.Context) error {
-	for retry.Sleep(ctx, timeralign.In(compactInterval)) == nil {
+	for retry.Sleep(ctx, clock.InAligned(compactInterval)) == nil {
 		n.cfg.Dir.CheckPresent()
 		if n.fromStart.Swap(false) {
 			if err := n.CompactTo(1); err != nil && ctx.Err() == nil {

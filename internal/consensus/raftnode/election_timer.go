@@ -9,7 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/hastate/hastate/internal/base/timeralign"
+	"github.com/hastate/hastate/internal/base/clock"
 )
 
 // kickStep spaces the early candidacies of the voters, so that they do not
@@ -40,7 +40,7 @@ func (n *Node) Kick(ctx context.Context) error {
 		n.checkQuorum()
 		if n.Raft.State() == raft.Leader {
 			// When it steps down raft notes a contact: nothing is due before the timer.
-			timer.Reset(timeralign.In(heartbeat - timeralign.Step/2))
+			timer.Reset(clock.InAligned(heartbeat - clock.AlignStep/2))
 			continue
 		}
 		last := n.Raft.LastContact()

@@ -8,8 +8,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/base/timeralign"
 )
 
 // Watchdog watches for stalled storage, which the node outlives. transferStuck is how long Raft has
@@ -25,7 +25,7 @@ func (n *Node) Watchdog(ctx context.Context, transferStuck func() time.Duration)
 	var lastLed time.Time
 	interval := n.cfg.Profile.Heartbeat / 3
 	return apart(ctx, interval, func() error {
-		if !n.stoodStill(interval + timeralign.Step) { // else a write need not be slow that seems to be
+		if !n.stoodStill(interval + clock.AlignStep) { // else a write need not be slow that seems to be
 			n.reportSlow()
 		}
 		what, d := n.StorageStall()
@@ -102,7 +102,7 @@ func (v View) LeaderWithID() (raft.ServerAddress, raft.ServerID) {
 // between two calls. A ticker does not: after this process has stood still it makes up for
 // a tick, and the next one may be due at once.
 func apart(ctx context.Context, interval time.Duration, look func() error) error {
-	for retry.Sleep(ctx, timeralign.After(interval, timeralign.Step)) == nil {
+	for retry.Sleep(ctx, clock.AfterAligned(interval, clock.AlignStep)) == nil {
 		if err := look(); err != nil {
 			return err
 		}

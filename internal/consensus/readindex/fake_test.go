@@ -20,7 +20,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/clock"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -241,22 +241,22 @@ func newLeader(t *testing.T, w *world, round time.Duration) *Leader {
 }
 
 type peerServer struct {
-	pb.UnimplementedPeerServiceServer
+	peerpb.UnimplementedPeerServiceServer
 	node *Node
 }
 
-func (s *peerServer) ReadIndex(ctx context.Context, req *pb.ReadIndexRequest) (*pb.ReadIndexResponse, error) {
+func (s *peerServer) ReadIndex(ctx context.Context, req *peerpb.ReadIndexRequest) (*peerpb.ReadIndexResponse, error) {
 	res, err := s.node.ServeReadIndex(ctx, req)
 	return res, hastate.ToStatus(err)
 }
 
 // hungServer takes questions and does not answer.
 type hungServer struct {
-	pb.UnimplementedPeerServiceServer
+	peerpb.UnimplementedPeerServiceServer
 	asked chan struct{}
 }
 
-func (s *hungServer) ReadIndex(ctx context.Context, req *pb.ReadIndexRequest) (*pb.ReadIndexResponse, error) {
+func (s *hungServer) ReadIndex(ctx context.Context, req *peerpb.ReadIndexRequest) (*peerpb.ReadIndexResponse, error) {
 	s.asked <- struct{}{}
 	<-ctx.Done()
 	return nil, ctx.Err()
@@ -271,11 +271,11 @@ func (p fakePeers) Conn(id raft.ServerID) (*grpc.ClientConn, error) {
 	return nil, errors.New("no connection")
 }
 
-func (p fakePeers) serve(tb testing.TB, id raft.ServerID, server pb.PeerServiceServer) {
+func (p fakePeers) serve(tb testing.TB, id raft.ServerID, server peerpb.PeerServiceServer) {
 	tb.Helper()
 	lis := bufconn.Listen(1 << 20)
 	gs := grpc.NewServer()
-	pb.RegisterPeerServiceServer(gs, server)
+	peerpb.RegisterPeerServiceServer(gs, server)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)

@@ -11,8 +11,7 @@ import (
 
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/base/timeralign"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
 // catchUpLimit bounds how long one refresh waits for the state to get to the index
@@ -60,7 +59,7 @@ func (n *Node) KeepFresh(ctx context.Context, every time.Duration) error {
 	for ctx.Err() == nil {
 		begun := time.Now() // the question takes a part of the interval
 		n.refresh(ctx)
-		_ = retry.Sleep(ctx, timeralign.In(every-time.Since(begun)))
+		_ = retry.Sleep(ctx, clock.InAligned(every-time.Since(begun)))
 	}
 	return nil
 }
@@ -87,7 +86,7 @@ func (n *Node) refresh(ctx context.Context) {
 func (n *Node) askLeader(ctx context.Context) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.Timeout)
 	defer cancel()
-	return n.askFor(ctx, &pb.ReadIndexRequest{InPassing: true}, rarely)
+	return n.askFor(ctx, &peerpb.ReadIndexRequest{InPassing: true}, rarely)
 }
 
 // reach waits until the state has got to an index that was asked for at asOf or

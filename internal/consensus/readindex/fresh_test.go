@@ -12,8 +12,8 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/testutil/wait"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // lagging is a state that gets to an index when the test says so.
@@ -44,7 +44,7 @@ type slowServer struct {
 	clock *clock.Fake
 }
 
-func (s *slowServer) ReadIndex(ctx context.Context, req *pb.ReadIndexRequest) (*pb.ReadIndexResponse, error) {
+func (s *slowServer) ReadIndex(ctx context.Context, req *peerpb.ReadIndexRequest) (*peerpb.ReadIndexResponse, error) {
 	res, err := s.peerServer.ReadIndex(ctx, req)
 	s.clock.Advance(time.Minute)
 	return res, err

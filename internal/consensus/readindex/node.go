@@ -15,7 +15,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/retry"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
 // DefaultTimeout is the deadline of a read whose caller gave none.
@@ -131,7 +131,7 @@ func (n *Node) read(ctx, asking context.Context) error {
 
 // ServeReadIndex is the server side of PeerService.ReadIndex. It answers only
 // while this node leads and never asks on.
-func (n *Node) ServeReadIndex(ctx context.Context, req *pb.ReadIndexRequest) (*pb.ReadIndexResponse, error) {
+func (n *Node) ServeReadIndex(ctx context.Context, req *peerpb.ReadIndexRequest) (*peerpb.ReadIndexResponse, error) {
 	find := n.cfg.Leader.Index
 	if req.GetInPassing() {
 		find = n.cfg.Leader.IndexInPassing
@@ -143,7 +143,7 @@ func (n *Node) ServeReadIndex(ctx context.Context, req *pb.ReadIndexRequest) (*p
 	if !req.GetInPassing() {
 		n.cfg.Leader.cfg.Evidence.Wanted(index)
 	}
-	return &pb.ReadIndexResponse{Index: index}, nil
+	return &peerpb.ReadIndexResponse{Index: index}, nil
 }
 
 func (n *Node) index(ctx context.Context) (uint64, error) {
@@ -155,11 +155,11 @@ func (n *Node) index(ctx context.Context) (uint64, error) {
 
 // ask asks the leader once, for all reads that share the round.
 func (n *Node) ask(ctx context.Context) (uint64, error) {
-	return n.askFor(ctx, &pb.ReadIndexRequest{}, lookAgain)
+	return n.askFor(ctx, &peerpb.ReadIndexRequest{}, lookAgain)
 }
 
 // askFor asks the leader, and looks every so often whether it still is the one to ask.
-func (n *Node) askFor(ctx context.Context, req *pb.ReadIndexRequest, look time.Duration) (uint64, error) {
+func (n *Node) askFor(ctx context.Context, req *peerpb.ReadIndexRequest, look time.Duration) (uint64, error) {
 	if n.cfg.Raft.State() == raft.Leader {
 		return 0, n.notLeader() // it is this node by now: the reads try again
 	}
@@ -176,7 +176,7 @@ func (n *Node) askFor(ctx context.Context, req *pb.ReadIndexRequest, look time.D
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.Ask)
 	defer cancel()
 	looking.Go(func() { n.giveUp(ctx, cancel, id, look) })
-	res, err := pb.NewPeerServiceClient(conn).ReadIndex(ctx, req)
+	res, err := peerpb.NewPeerServiceClient(conn).ReadIndex(ctx, req)
 	if err != nil {
 		return 0, fmt.Errorf("request a read index from %s: %w", id, hastate.FromStatus(err))
 	}

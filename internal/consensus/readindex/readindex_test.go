@@ -15,8 +15,8 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/testutil/wait"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 type answer struct {
@@ -343,7 +343,7 @@ func TestNode_ReadRetries(t *testing.T) {
 	}
 	// A node that does not lead does not answer others, nor does it ask on.
 	w.locked(func() { w.state, w.leader = raft.Follower, "n2" })
-	if _, err := n.ServeReadIndex(t.Context(), &pb.ReadIndexRequest{}); !errors.Is(err, hastate.ErrNoLeader) {
+	if _, err := n.ServeReadIndex(t.Context(), &peerpb.ReadIndexRequest{}); !errors.Is(err, hastate.ErrNoLeader) {
 		t.Fatal(fmt.Errorf("served without leading: %w", err))
 	}
 }

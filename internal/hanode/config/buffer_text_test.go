@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/hastate/hastate/internal/cluster/revision"
+	"github.com/hastate/hastate/internal/status/revision"
 )
 
 func TestBufferText_IsAChoiceInAFleet(t *testing.T) {

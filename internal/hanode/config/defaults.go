@@ -6,7 +6,7 @@ package config
 
 import (
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/internal/process/child"
+	"github.com/hastate/hastate/internal/engine/child"
 	"github.com/hastate/hastate/node"
 )
 

@@ -9,8 +9,8 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/hastate/hastate/instance/verdict"
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/engine/tracker"
 	"github.com/hastate/hastate/node"
 )
 
@@ -109,24 +109,24 @@ func BindFlags(fs *pflag.FlagSet, o *Options, in *Instance) {
 	fs.DurationVar(&in.Stall.Decode, "instance-stall-decode", in.Stall.Decode,
 		stallUsage("while generating tokens", "the same as --instance-stall-prefill"))
 	fs.DurationVar(&in.Stall.Prefill, "instance-stall-prefill", in.Stall.Prefill,
-		stallUsage("while it may be processing a prompt", verdict.Defaults.Prefill.String())+
+		stallUsage("while it may be processing a prompt", tracker.Defaults.Prefill.String())+
 			"; must exceed the longest prefill, unless the server reports prefill progress, as vllm, "+
 			"sglang and llamacpp do")
 	fs.DurationVar(&in.Stall.Idle, "instance-stall-idle", in.Stall.Idle,
-		stallUsage("on a canary request while otherwise idle", verdict.Defaults.Idle.String()))
+		stallUsage("on a canary request while otherwise idle", tracker.Defaults.Idle.String()))
 	fs.DurationVar(
 		&in.Canary.Interval,
 		"instance-canary-interval",
 		in.Canary.Interval,
 		fmt.Sprintf("idle time after which the engine gets a canary request (not for grpc; 0: %v, negative: never)",
-			verdict.Defaults.CanaryEvery),
+			tracker.Defaults.CanaryEvery),
 	)
 	fs.IntVar(
 		&in.Canary.Failures,
 		"instance-canary-failures",
 		in.Canary.Failures,
 		fmt.Sprintf("consecutive failed canary requests after which the model server has failed (not for grpc; 0: %d)",
-			verdict.Defaults.Canaries),
+			tracker.Defaults.Canaries),
 	)
 	fs.BoolVar(&in.Canary.Blind, "instance-canary-blind", in.Canary.Blind,
 		"send canary requests even if the server does not report whether it is busy (not for grpc)")

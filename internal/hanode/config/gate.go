@@ -7,9 +7,9 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/gate/proxy"
 )
 
 // Gate configures the node's gate. Its routing settings are those of the default route.
@@ -45,7 +45,7 @@ type Gate struct {
 	Groups map[string]GroupPaths `yaml:"groups"`
 }
 
-// GroupPaths are gate.GroupPaths.
+// GroupPaths are proxy.GroupPaths.
 type GroupPaths struct {
 	Paths     []string `yaml:"paths" input:"list"`
 	Stateless []string `yaml:"stateless" input:"list"`
@@ -57,7 +57,7 @@ type GateTLS struct {
 	Key  string `yaml:"key"`
 }
 
-// GateLimits are gate.Limits.
+// GateLimits are proxy.Limits.
 type GateLimits struct {
 	Requests    int           `yaml:"requests"`
 	Held        int           `yaml:"held"`
@@ -72,7 +72,7 @@ type GateLimits struct {
 	Idle        time.Duration `yaml:"idle"`
 }
 
-// Warming are gate.Warming.
+// Warming are proxy.Warming.
 type Warming struct {
 	MinBytes    int64 `yaml:"min_bytes"`
 	QueueBytes  int64 `yaml:"queue_bytes"`
@@ -80,7 +80,7 @@ type Warming struct {
 	Concurrency int   `yaml:"concurrency"`
 }
 
-// ClientLimits are gate.ClientLimits.
+// ClientLimits are proxy.ClientLimits.
 type ClientLimits struct {
 	Key        string `yaml:"key"`
 	Rate       string `yaml:"rate"`
@@ -89,7 +89,7 @@ type ClientLimits struct {
 	BodyBytes  int64  `yaml:"body_bytes"`
 }
 
-// Route converts to gate.Route.
+// Route converts to proxy.Route.
 type Route struct {
 	Host            string       `yaml:"host"`
 	Path            string       `yaml:"path"`
@@ -110,7 +110,7 @@ type Route struct {
 }
 
 func defaultGateOptions() Gate {
-	limits := GateLimits(gate.DefaultLimits)
+	limits := GateLimits(proxy.DefaultLimits)
 	// They follow the memory limit.
 	limits.Requests = 0
 	limits.KeptBytes = 0

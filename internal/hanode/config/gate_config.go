@@ -10,10 +10,10 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/resume"
-	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/engine/preset"
+	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/node"
 )
 
@@ -23,13 +23,13 @@ func (o Gate) config() (node.GateConfig, error) {
 	c.StopTimeout = o.StopTimeout
 	c.Group = o.Group
 	c.AccessLog = o.AccessLog
-	c.Limits = gate.Limits(o.Limits)
+	c.Limits = proxy.Limits(o.Limits)
 	c.Resume = resume.Mode(o.Resume)
 	c.RewriteHost = o.RewriteHost
 	c.StoreResponses = o.StoreResponses
-	c.Responses = gate.ResponseLimits{TTL: o.ResponsesTTL, Quota: o.ResponsesQuota}
+	c.Responses = proxy.ResponseLimits{TTL: o.ResponsesTTL, Quota: o.ResponsesQuota}
 	c.Warm = o.Warm
-	c.Warming = gate.Warming(o.Warming)
+	c.Warming = proxy.Warming(o.Warming)
 	for _, text := range o.TrustedProxies {
 		prefix, err := input.Prefix(text)
 		if err != nil {
@@ -52,9 +52,9 @@ func (o Gate) config() (node.GateConfig, error) {
 	c.AllowPaths = o.AllowPaths
 	c.IgnoreGroupHeader = o.IgnoreGroupHeader
 	c.DenyPaths = o.DenyPaths
-	c.Balance = gate.Balance(input.Keyword(o.Balance))
+	c.Balance = proxy.Balance(input.Keyword(o.Balance))
 	if o.APIKeysFile != "" && o.Listen != "" {
-		c.APIKeys, err = gate.OpenAPIKeys(o.APIKeysFile)
+		c.APIKeys, err = proxy.OpenAPIKeys(o.APIKeysFile)
 		if err != nil {
 			return c, fmt.Errorf("gate: %w", err)
 		}
@@ -86,15 +86,15 @@ func (o Gate) config() (node.GateConfig, error) {
 
 // groups returns the groups that have a base URL, or nil. A gate that passes only inference
 // requests has no other use for those URLs, so all groups of its routes get one.
-func (o Gate) groups() map[string]gate.GroupPaths {
-	groups := map[string]gate.GroupPaths{}
+func (o Gate) groups() map[string]proxy.GroupPaths {
+	groups := map[string]proxy.GroupPaths{}
 	for _, route := range o.Routes {
 		if group := cmp.Or(route.Group, o.Group); o.Protect && group != "" {
-			groups[group] = gate.GroupPaths{}
+			groups[group] = proxy.GroupPaths{}
 		}
 	}
 	for group, paths := range o.Groups {
-		groups[group] = gate.GroupPaths(paths)
+		groups[group] = proxy.GroupPaths(paths)
 	}
 	if len(groups) == 0 {
 		return nil
@@ -103,8 +103,8 @@ func (o Gate) groups() map[string]gate.GroupPaths {
 }
 
 // route converts the options and reads the fallback's API key.
-func (o Route) route() (gate.Route, error) {
-	r := gate.Route{
+func (o Route) route() (proxy.Route, error) {
+	r := proxy.Route{
 		Host:      o.Host,
 		Path:      o.Path,
 		Group:     o.Group,
@@ -115,16 +115,16 @@ func (o Route) route() (gate.Route, error) {
 		Protect:   o.Protect,
 	}
 	r.Model = strings.TrimSpace(o.Model)
-	r.Balance = gate.Balance(input.Keyword(o.Balance))
+	r.Balance = proxy.Balance(input.Keyword(o.Balance))
 	r.ServedModel = strings.TrimSpace(o.ServedModel)
 	r.StoreResponses = o.StoreResponses
 	if o.Client != (ClientLimits{}) {
-		r.Clients = new(gate.ClientLimits(o.Client))
+		r.Clients = new(proxy.ClientLimits(o.Client))
 	}
 	if len(o.Fallback) == 0 && o.FallbackKeyFile == "" && o.FallbackModel == "" {
 		return r, nil
 	}
-	r.Fallback = &gate.Fallback{Model: o.FallbackModel}
+	r.Fallback = &proxy.Fallback{Model: o.FallbackModel}
 	for _, target := range o.Fallback {
 		if !strings.Contains(target, "://") {
 			target = input.Keyword(target)

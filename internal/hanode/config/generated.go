@@ -11,10 +11,10 @@ import (
 	"net"
 	"os"
 
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/input"
-	"github.com/hastate/hastate/internal/cluster/advice"
-	"github.com/hastate/hastate/internal/process/child"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/engine/child"
+	"github.com/hastate/hastate/internal/status/advice"
 	"github.com/hastate/hastate/node"
 )
 
@@ -106,7 +106,7 @@ func (o Options) ValidateSpare() error {
 	if len(o.Child.SpareGPUs) == 0 || len(o.Instances) == 0 {
 		return nil
 	}
-	staysLoaded := instance.Standby(o.Instances[0].Standby) == instance.StandbyHot
+	staysLoaded := adapter.Standby(o.Instances[0].Standby) == adapter.StandbyHot
 	if o.Gate.Listen == "" || o.Child.Restart == RestartNever || staysLoaded {
 		return errors.New(
 			"a spare needs --gate-listen, and cannot have --child-restart never or --instance-standby hot")

@@ -20,9 +20,9 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/instance/verdict"
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/engine/tracker"
 )
 
 // writeConfig writes a configuration file.
@@ -84,22 +84,22 @@ func TestSample_IsTheDefaults(t *testing.T) {
 	if err := input.DecodeYAML([]byte(example.String()), &o); err != nil || len(o.Instances) != 1 {
 		t.Fatalf("%v: %+v\n%s", err, o, example.String())
 	}
-	if in, want := o.Instances[0], verdict.Defaults; in.Stall != (Stall{want.Decode, want.Prefill, want.Idle}) ||
+	if in, want := o.Instances[0], tracker.Defaults; in.Stall != (Stall{want.Decode, want.Prefill, want.Idle}) ||
 		in.Canary != (Canary{Interval: want.CanaryEvery, Failures: want.Canaries, Blind: want.Blind}) {
 		t.Errorf("the example says %+v %+v, the defaults are %+v", in.Stall, in.Canary, want)
 	}
 	in := o.Instances[0]
-	if in.Interval != instance.DefaultInterval ||
-		in.Timeout != instance.DefaultTimeout ||
-		in.FailAfter != instance.DefaultFailAfter {
+	if in.Interval != adapter.DefaultInterval ||
+		in.Timeout != adapter.DefaultTimeout ||
+		in.FailAfter != adapter.DefaultFailAfter {
 		t.Errorf("the example says interval %v, timeout %v, fail_after %d, which are not the defaults",
 			in.Interval, in.Timeout, in.FailAfter)
 	}
 	// So are the values that its comments name.
 	for _, text := range []string{
 		fmt.Sprintf("fast (lease %v), lan (%v), wan (%v)", election.Fast.Lease, election.Lan.Lease, election.Wan.Lease),
-		fmt.Sprintf("of one probe; %v for presets", instance.DefaultPresetTimeout),
-		fmt.Sprintf("(%v with blind)", verdict.BlindIdle),
+		fmt.Sprintf("of one probe; %v for presets", adapter.DefaultPresetTimeout),
+		fmt.Sprintf("(%v with blind)", tracker.BlindIdle),
 		fmt.Sprintf("(the group's drain, %v)", hastate.DefaultDrainMillis*time.Millisecond),
 	} {
 		if !strings.Contains(string(Sample), text) {
@@ -244,7 +244,7 @@ func TestNodeConfig_Preset(t *testing.T) {
 	}
 	got := cfg.Instances[0].Attach
 	got.Logger = nil
-	want := instance.Config{
+	want := adapter.Config{
 		Kind:       "vllm",
 		Target:     "http://127.0.0.1:8000",
 		Model:      "m",
@@ -252,8 +252,8 @@ func TestNodeConfig_Preset(t *testing.T) {
 		CAFile:     "ca.pem",
 		ServerName: "gpu1",
 		KeyFile:    "key",
-		Stall:      instance.Stall{Decode: 4 * time.Second, Prefill: 5 * time.Second, Idle: 6 * time.Second},
-		Canary:     instance.Canary{Interval: -time.Second, Failures: 7, Blind: true},
+		Stall:      adapter.Stall{Decode: 4 * time.Second, Prefill: 5 * time.Second, Idle: 6 * time.Second},
+		Canary:     adapter.Canary{Interval: -time.Second, Failures: 7, Blind: true},
 	}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("got  %+v\nwant %+v", got, want)

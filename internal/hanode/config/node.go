@@ -14,9 +14,9 @@ import (
 	"strings"
 
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/build"
-	"github.com/hastate/hastate/internal/cluster/advice"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/status/advice"
 	"github.com/hastate/hastate/internal/storage/logstore"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -85,7 +85,7 @@ func NodeConfig(o Options, logTo io.Writer) (node.Config, error) {
 		cfg.Certificates = append(cfg.Certificates, gate.Certificate)
 	}
 	for _, in := range o.Instances {
-		if in.Address == "" && o.Gate.Listen != "" && in.Kind != instance.KindGRPC {
+		if in.Address == "" && o.Gate.Listen != "" && in.Kind != adapter.KindGRPC {
 			in.Address = AddressOf(in.Target)
 		}
 		cfg.Instances = append(cfg.Instances, node.InstanceConfig{
@@ -100,22 +100,22 @@ func NodeConfig(o Options, logTo io.Writer) (node.Config, error) {
 				Priority:   in.Tags.Priority,
 				Zone:       in.Tags.Zone,
 			},
-			Attach: instance.Config{
+			Attach: adapter.Config{
 				Kind:       in.Kind,
 				Target:     in.Target,
 				Interval:   in.Interval,
 				Timeout:    in.Timeout,
 				FailAfter:  in.FailAfter,
-				Hooks:      instance.Hooks{Promote: in.Promote, Demote: in.Demote},
-				Fence:      instance.Fence(in.Fence),
-				Standby:    instance.Standby(in.Standby),
+				Hooks:      adapter.Hooks{Promote: in.Promote, Demote: in.Demote},
+				Fence:      adapter.Fence(in.Fence),
+				Standby:    adapter.Standby(in.Standby),
 				Model:      in.Model,
 				Metrics:    in.Metrics,
 				CAFile:     in.CA,
 				ServerName: in.Name,
 				KeyFile:    in.KeyFile,
-				Stall:      instance.Stall{Decode: in.Stall.Decode, Prefill: in.Stall.Prefill, Idle: in.Stall.Idle},
-				Canary:     instance.Canary(in.Canary),
+				Stall:      adapter.Stall{Decode: in.Stall.Decode, Prefill: in.Stall.Prefill, Idle: in.Stall.Idle},
+				Canary:     adapter.Canary(in.Canary),
 				Logger:     logger,
 			},
 		})

@@ -10,10 +10,10 @@ import (
 	"strings"
 
 	"github.com/hastate/hastate/gate/resume"
-	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/base/input"
-	"github.com/hastate/hastate/internal/servers"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/engine/kinds"
+	"github.com/hastate/hastate/internal/engine/preset"
 )
 
 // Normalized returns the options with enum values, addresses and URLs in their canonical form,
@@ -42,13 +42,13 @@ func (o Options) Normalized() Options {
 	o.Instances = slices.Clone(o.Instances)
 	for i := range o.Instances {
 		in := &o.Instances[i]
-		in.Kind = input.Keyword(in.Kind, append(preset.Names(), instance.KindGRPC)...)
+		in.Kind = input.Keyword(in.Kind, append(preset.Names(), adapter.KindGRPC)...)
 		in.Fence = input.Keyword(in.Fence)
-		in.Target = servers.Target(in.Kind, in.Target)
+		in.Target = kinds.Target(in.Kind, in.Target)
 		if o.Gate.Listen != "" { // without a gate the address is free text for clients
 			in.Address = input.Address(in.Address)
 			in.GRPC = cmp.Or(input.Address(in.GRPC),
-				servers.Of(in.Kind).GRPC.Address(cmp.Or(in.Address, AddressOf(in.Target)), o.Child.Command))
+				kinds.Of(in.Kind).GRPC.Address(cmp.Or(in.Address, AddressOf(in.Target)), o.Child.Command))
 		}
 	}
 	return o

@@ -107,14 +107,14 @@ type Instance struct {
 	Tags      Tags          `yaml:"tags"`
 }
 
-// Stall converts to instance.Stall.
+// Stall converts to adapter.Stall.
 type Stall struct {
 	Decode  time.Duration `yaml:"decode"`
 	Prefill time.Duration `yaml:"prefill"`
 	Idle    time.Duration `yaml:"idle"`
 }
 
-// Canary converts to instance.Canary.
+// Canary converts to adapter.Canary.
 type Canary struct {
 	Interval time.Duration `yaml:"interval"`
 	Failures int           `yaml:"failures"`

@@ -16,9 +16,9 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/gate/resume"
-	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/instance/verdict"
 	"github.com/hastate/hastate/internal/backup/autobackup"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/engine/tracker"
 )
 
 const redacted = "REDACTED"
@@ -111,7 +111,7 @@ func (o *Options) deriveDefaults() {
 		o.Gate.BufferText = new(o.buffersText())
 		if len(o.Instances) == 1 {
 			o.Gate.Group = cmp.Or(o.Gate.Group, o.Instances[0].Group)
-			if instance.IsInferencePreset(o.Instances[0].Kind) && len(o.Gate.Routes) == 0 {
+			if adapter.IsInferencePreset(o.Instances[0].Kind) && len(o.Gate.Routes) == 0 {
 				o.Gate.Resume = cmp.Or(o.Gate.Resume, string(resume.Auto))
 			}
 		}
@@ -128,20 +128,20 @@ func (o *Options) deriveDefaults() {
 
 func (in *Instance) deriveDefaults() {
 	in.Group = cmp.Or(in.Group, hastate.DefaultGroup)
-	in.Standby = cmp.Or(in.Standby, string(instance.StandbyHot))
-	in.Interval = cmp.Or(in.Interval, instance.DefaultInterval)
-	in.FailAfter = cmp.Or(in.FailAfter, instance.DefaultFailAfter)
-	isPlain := in.Kind == instance.KindHTTP || in.Kind == instance.KindTCP
+	in.Standby = cmp.Or(in.Standby, string(adapter.StandbyHot))
+	in.Interval = cmp.Or(in.Interval, adapter.DefaultInterval)
+	in.FailAfter = cmp.Or(in.FailAfter, adapter.DefaultFailAfter)
+	isPlain := in.Kind == adapter.KindHTTP || in.Kind == adapter.KindTCP
 	onlyProbed := isPlain && in.Stall == Stall{} && in.Canary == Canary{}
-	if in.Kind == instance.KindGRPC || onlyProbed {
-		in.Timeout = cmp.Or(in.Timeout, instance.DefaultTimeout)
+	if in.Kind == adapter.KindGRPC || onlyProbed {
+		in.Timeout = cmp.Or(in.Timeout, adapter.DefaultTimeout)
 		return
 	}
-	l := verdict.Limits{
+	l := tracker.Limits{
 		Decode: in.Stall.Decode, Prefill: in.Stall.Prefill, Idle: in.Stall.Idle,
 		Canaries: in.Canary.Failures, CanaryEvery: in.Canary.Interval, Blind: in.Canary.Blind || in.Canary.Path != "",
 	}.WithDefaults()
-	in.Timeout = cmp.Or(in.Timeout, instance.DefaultPresetTimeout)
+	in.Timeout = cmp.Or(in.Timeout, adapter.DefaultPresetTimeout)
 	in.Stall = Stall{l.Decode, l.Prefill, l.Idle}
 	in.Canary.Interval = l.CanaryEvery
 	in.Canary.Failures = l.Canaries

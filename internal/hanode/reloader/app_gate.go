@@ -19,8 +19,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/api/appgate"
 	"github.com/hastate/hastate/internal/base/build"
-	"github.com/hastate/hastate/internal/process/reaper"
-	"github.com/hastate/hastate/internal/process/reload"
+	"github.com/hastate/hastate/internal/reload"
 )
 
 // An application gate has no state, so two of its processes can overlap.
@@ -80,7 +79,7 @@ func (g *appGate) standIn(ctx context.Context) error {
 	signal.Notify(restart, syscall.SIGHUP)
 	defer signal.Stop(restart)
 
-	parent := reaper.New()
+	parent := reload.NewSupervisor()
 	starting, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	if _, err := g.Start(starting, g.Executable, nil, handover{}, nil); err != nil {
@@ -165,7 +164,7 @@ func (g *appGate) serve(ctx context.Context, listener net.Listener) error {
 
 // awaitReload serves the control socket until ctx ends or another process has taken over. In the
 // first process, it then returns that process's supervisor, and otherwise nil.
-func (g *appGate) awaitReload(ctx context.Context) (parent *reaper.Supervisor) {
+func (g *appGate) awaitReload(ctx context.Context) (parent *reload.Supervisor) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	requests := make(chan reloadRequest)
@@ -200,7 +199,7 @@ func (g *appGate) awaitReload(ctx context.Context) (parent *reaper.Supervisor) {
 		}
 
 		if g.IsFirst() {
-			parent = reaper.New()
+			parent = reload.NewSupervisor()
 		}
 		if ctx.Err() != nil { // the signal came too early to be forwarded
 			_ = next.Signal(syscall.SIGTERM)

@@ -12,11 +12,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/internal/base/build"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/process/child"
-	"github.com/hastate/hastate/internal/process/reload"
+	"github.com/hastate/hastate/internal/engine/child"
+	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/reload"
 )
 
 // Request asks for a reload, or else for the node's status.
@@ -36,7 +36,7 @@ type Response struct {
 	Error   string
 	Version string
 	Pending string
-	Routes  *gate.RoutingTable
+	Routes  *proxy.RoutingTable
 	// Server is nil if the node starts no model server, or is release 0.3.0.
 	Server *child.Startup
 	// Warnings are about the configuration that the node runs with.

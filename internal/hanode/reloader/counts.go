@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/hastate/hastate/internal/process/sharedcount"
+	"github.com/hastate/hastate/internal/reload"
 )
 
 // countsFile names the file of package sharedcount. Release 0.5.0 does not pass it on.
@@ -25,10 +25,10 @@ func (r *Reloader) ShareCounts(ctx context.Context) context.Context {
 	if err != nil {
 		r.log.Info("after a reload, an API key's running requests will not count against its limit", "error", err)
 	}
-	return sharedcount.NewContext(ctx, counts)
+	return reload.WithCounts(ctx, counts)
 }
 
-func (r *Reloader) openCounts() (*sharedcount.Counts, error) {
+func (r *Reloader) openCounts() (*reload.SharedCounts, error) {
 	file, err := r.memoryFile(countsFile)
 	if err != nil {
 		return nil, err
@@ -36,7 +36,7 @@ func (r *Reloader) openCounts() (*sharedcount.Counts, error) {
 	defer func() { _ = file.Close() }() // nothing is written
 
 	// Locks through the inherited descriptor would belong to all processes at once.
-	return sharedcount.Open(fmt.Sprintf("/proc/self/fd/%d", file.Fd()))
+	return reload.OpenCounts(fmt.Sprintf("/proc/self/fd/%d", file.Fd()))
 }
 
 // memoryFile inherits or creates a file that all of the node's processes share. It is in memory, so

@@ -15,8 +15,8 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/hastate/hastate/internal/process/child"
-	"github.com/hastate/hastate/internal/process/serverlog"
+	"github.com/hastate/hastate/internal/engine/child"
+	"github.com/hastate/hastate/internal/engine/serverlog"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

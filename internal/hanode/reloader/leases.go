@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/hastate/hastate/internal/hanode/config"
-	"github.com/hastate/hastate/internal/process/sharedlease"
+	"github.com/hastate/hastate/internal/reload"
 )
 
 // leasesFile names the memory of package sharedlease. Release 0.6.0 does not pass it on.
@@ -25,23 +25,23 @@ func (r *Reloader) ShareLeases(ctx context.Context) context.Context {
 	if err != nil {
 		r.log.Info("a reload will move the primary to another node", "error", err)
 	}
-	return sharedlease.NewContext(ctx, table)
+	return reload.WithLeases(ctx, table)
 }
 
-func (r *Reloader) openLeases() (*sharedlease.Table, error) {
+func (r *Reloader) openLeases() (*reload.LeaseTable, error) {
 	file, err := r.memoryFile(leasesFile)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = file.Close() }() // the mapping stays
-	if err := file.Truncate(int64(sharedlease.Size)); err != nil {
+	if err := file.Truncate(int64(reload.LeaseTableSize)); err != nil {
 		return nil, err
 	}
-	memory, err := unix.Mmap(int(file.Fd()), 0, sharedlease.Size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	memory, err := unix.Mmap(int(file.Fd()), 0, reload.LeaseTableSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	if err != nil {
 		return nil, os.NewSyscallError("mmap", err)
 	}
-	return sharedlease.In(memory), nil
+	return reload.LeasesIn(memory), nil
 }
 
 // roleIdentity is equal in two processes if the second can take up the roles of the first: it has

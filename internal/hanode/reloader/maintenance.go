@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/status/problem"
 	"github.com/hastate/hastate/node"
 )
 

@@ -16,9 +16,9 @@ import (
 
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/engine/child"
 	"github.com/hastate/hastate/internal/hanode/config"
-	"github.com/hastate/hastate/internal/health/problem"
-	"github.com/hastate/hastate/internal/process/child"
+	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

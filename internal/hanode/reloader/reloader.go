@@ -37,17 +37,15 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/internal/base/build"
+	"github.com/hastate/hastate/internal/base/priority"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/engine/child"
+	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/hanode/config"
-	"github.com/hastate/hastate/internal/hanode/exit"
-	"github.com/hastate/hastate/internal/health/problem"
-	"github.com/hastate/hastate/internal/process/child"
-	"github.com/hastate/hastate/internal/process/priority"
-	"github.com/hastate/hastate/internal/process/reaper"
-	"github.com/hastate/hastate/internal/process/reload"
-	"github.com/hastate/hastate/internal/process/serverkept"
+	"github.com/hastate/hastate/internal/hanode/console"
+	"github.com/hastate/hastate/internal/reload"
+	"github.com/hastate/hastate/internal/status/problem"
 	"github.com/hastate/hastate/node"
 )
 
@@ -363,7 +361,7 @@ func (r *Reloader) prepare(ctx context.Context, n *node.Node, req reloadRequest)
 	nextServer, _, _ := strings.Cut(nextIdentity, "\n")
 	keepsServer := r.identity != "" && nextServer == r.identity
 	if keepsServer {
-		ctx = serverkept.With(ctx)
+		ctx = reload.WithServersKept(ctx)
 	}
 	if !req.Force {
 		if err := r.guardReload(ctx, n, keepsServer, nextVersion); err != nil {
@@ -375,7 +373,7 @@ func (r *Reloader) prepare(ctx context.Context, n *node.Node, req reloadRequest)
 		r.warnings = relabelWarnings(r.options, nextVersion)
 	}
 	if r.identity != "" && nextIdentity == r.identity+roleIdentity(r.options) {
-		ctx = serverkept.WithRoles(ctx)
+		ctx = reload.WithRoles(ctx)
 	}
 	return n.PrepareReload(ctx, req.Force)
 }
@@ -437,7 +435,7 @@ func (r *Reloader) Replace(ctx context.Context, n *node.Node) error {
 	drain := func(timeout time.Duration) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 		defer cancel()
-		if err := retire(ctx, func() *gate.RoutingTable { return r.routes(ctx) }); err != nil {
+		if err := retire(ctx, func() *proxy.RoutingTable { return r.routes(ctx) }); err != nil {
 			r.log.Warn("aborting requests that began before the reload", "error", err)
 		}
 	}
@@ -448,9 +446,9 @@ func (r *Reloader) Replace(ctx context.Context, n *node.Node) error {
 		}
 		return errors.Join(errors.New("the reload failed, and so did the previous configuration"), failure, err)
 	}
-	var parent *reaper.Supervisor
+	var parent *reload.Supervisor
 	if r.IsFirst() {
-		parent = reaper.New()
+		parent = reload.NewSupervisor()
 	}
 	if ctx.Err() != nil { // the signal came too early to be forwarded
 		_ = next.Signal(syscall.SIGTERM)
@@ -475,7 +473,7 @@ func (r *Reloader) Replace(ctx context.Context, n *node.Node) error {
 }
 
 // routes returns those of the current process, or nil.
-func (r *Reloader) routes(ctx context.Context) *gate.RoutingTable {
+func (r *Reloader) routes(ctx context.Context) *proxy.RoutingTable {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	var res Response
@@ -487,13 +485,13 @@ func (r *Reloader) routes(ctx context.Context) *gate.RoutingTable {
 
 // supervise stands in for the current process until that exits. It then waits for its own gate and
 // for other replaced processes, which may still drain.
-func supervise(parent *reaper.Supervisor, current func() int, drained func() bool, stopTimeout time.Duration) error {
+func supervise(parent *reload.Supervisor, current func() int, drained func() bool, stopTimeout time.Duration) error {
 	code, err := parent.Wait(current)
 	if err != nil {
 		return err
 	}
 	if code != 0 {
-		return exit.Error(code)
+		return console.ExitError(code)
 	}
 	timeout := max(StopDrain, time.Until(parent.Stopped.Add(stopTimeout)))
 	retry.PollFor(context.Background(), timeout, 10*time.Millisecond, func() bool {

@@ -10,14 +10,14 @@ import (
 	"slices"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/cluster/revision"
+	"github.com/hastate/hastate/internal/engine/child"
 	"github.com/hastate/hastate/internal/hanode/config"
-	"github.com/hastate/hastate/internal/health/problem"
-	"github.com/hastate/hastate/internal/process/child"
+	"github.com/hastate/hastate/internal/primary/rollout"
 	"github.com/hastate/hastate/internal/security/auth"
+	"github.com/hastate/hastate/internal/status/problem"
+	"github.com/hastate/hastate/internal/status/revision"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/rollout"
 )
 
 // versionMark precedes the version in the reply of Check.

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/fsm"
+	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/base/timeralign"
 	"github.com/hastate/hastate/internal/state"
 	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -31,7 +31,7 @@ type ExpiryReporter struct {
 // Run is the leader's task. It reports each expiry once per term, and retries at the next check.
 func (r ExpiryReporter) Run(ctx context.Context) error {
 	var reported map[string]uint64
-	for retry.Sleep(ctx, timeralign.In(checkInterval)) == nil {
+	for retry.Sleep(ctx, clock.InAligned(checkInterval)) == nil {
 		if r.State.FeatureLevel() >= feature.Level2 {
 			reported = r.check(ctx, reported)
 		}

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/fsm"
+	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/base/timeralign"
 	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -87,7 +87,7 @@ func (r *PoolReporter) Run(ctx context.Context) error {
 	sampled := make(chan int64, 1)
 	sampling.Go(func() {
 		defer close(sampled)
-		for retry.Sleep(ctx, timeralign.In(sampleInterval)) == nil {
+		for retry.Sleep(ctx, clock.InAligned(sampleInterval)) == nil {
 			now := time.Now().UnixMilli()
 			r.observe(r.Sample(), now)
 			select {

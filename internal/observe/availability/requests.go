@@ -11,7 +11,6 @@ import (
 
 	"github.com/hastate/hastate/fsm"
 	"github.com/hastate/hastate/internal/base/clock"
-	"github.com/hastate/hastate/internal/base/timeralign"
 	"github.com/hastate/hastate/internal/state"
 	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -54,7 +53,7 @@ func (r *RequestReporter) Run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(timeralign.In(reportInterval)):
+		case <-time.After(clock.InAligned(reportInterval)):
 			r.flush(ctx)
 		case done := <-r.Wake:
 			if len(r.pending) > 0 {

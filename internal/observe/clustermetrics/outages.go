@@ -9,8 +9,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/base/timeralign"
 	"github.com/hastate/hastate/internal/state/cause"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -94,7 +94,7 @@ func (o *Outages) Collectors() []prometheus.Collector {
 
 // Run samples the groups until ctx ends.
 func (o *Outages) Run(ctx context.Context) error {
-	for retry.Sleep(ctx, timeralign.In(sampleInterval)) == nil {
+	for retry.Sleep(ctx, clock.InAligned(sampleInterval)) == nil {
 		o.sample(time.Now())
 	}
 	return nil

@@ -11,13 +11,13 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/observe/describe"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // switchoverTimeout allows for the longest drain and for waking a cold standby.
-const switchoverTimeout = hastate.MaxDrainMillis*time.Millisecond + instance.DefaultLoadTimeout + time.Minute
+const switchoverTimeout = hastate.MaxDrainMillis*time.Millisecond + adapter.DefaultLoadTimeout + time.Minute
 
 // serveAction changes a group and responds with the result as plain text.
 func (s *Server) serveAction(w http.ResponseWriter, r *http.Request) {

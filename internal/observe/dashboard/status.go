@@ -6,9 +6,9 @@ import (
 	"context"
 	"slices"
 
-	"github.com/hastate/hastate/internal/health/problem"
 	"github.com/hastate/hastate/internal/observe/describe"
 	"github.com/hastate/hastate/internal/security/auth"
+	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -20,7 +20,6 @@ import (
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/security/clientcerts"
-	"github.com/hastate/hastate/internal/security/expiry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -64,7 +63,7 @@ func newCertificateView(name string, cert *x509.Certificate) certificateView {
 	switch now := time.Now(); {
 	case !now.Before(cert.NotAfter):
 		v.Level = bad
-	case now.After(expiry.WarnAt(cert, cert.NotAfter)):
+	case now.After(auth.ExpiryWarning(cert, cert.NotAfter)):
 		v.Level = warning
 	}
 	return v

@@ -10,8 +10,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/hastate/hastate/internal/health/condition"
 	"github.com/hastate/hastate/internal/primary/spare"
+	"github.com/hastate/hastate/internal/status/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/primary/spare"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -74,10 +74,10 @@ func InstanceState(i *pb.Instance) string {
 	if spare.Rests(i) {
 		return "spare"
 	}
-	switch instance.Suspended(i) {
-	case instance.StandbySleep:
+	switch adapter.Suspended(i) {
+	case adapter.StandbySleep:
 		return "asleep"
-	case instance.StandbyCold:
+	case adapter.StandbyCold:
 		return "cold"
 	}
 	return Enum("INSTANCE_STATE_", i.GetState())

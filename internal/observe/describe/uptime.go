@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/hastate/hastate/internal/process/serverlog"
+	"github.com/hastate/hastate/internal/engine/serverlog"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -14,9 +14,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/api/rpc"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -25,7 +25,7 @@ const (
 	isolationLimit  = 15 * time.Second
 	isolationLeases = 3
 	// phaseTimeout bounds the takeover and the recovery. Each may have to load a model.
-	phaseTimeout = instance.DefaultLoadTimeout
+	phaseTimeout = adapter.DefaultLoadTimeout
 	peerTimeout  = 2 * time.Second
 	takeoverPoll = 25 * time.Millisecond
 )

@@ -8,7 +8,7 @@ import (
 	"net/http"
 	"net/netip"
 
-	"github.com/hastate/hastate/internal/cluster/vip"
+	"github.com/hastate/hastate/internal/gate/vip"
 )
 
 // checkAddress takes the virtual address from keepalived's request, and returns why this host must

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hastate/hastate/internal/cluster/vip"
+	"github.com/hastate/hastate/internal/gate/vip"
 )
 
 func TestCheckAddress(t *testing.T) {

@@ -17,9 +17,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/internal/cluster/vip"
 	"github.com/hastate/hastate/internal/consensus/raftnode"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/gate/vip"
 	"github.com/hastate/hastate/internal/primary/holder"
 	"github.com/hastate/hastate/internal/security/tlscert"
 	"github.com/hastate/hastate/internal/storage/datadir"
@@ -46,7 +46,7 @@ type Config struct {
 	// HealthyPeer reports whether another member is ready, and its model servers work.
 	HealthyPeer func(ctx context.Context) bool
 	// Servers are the local model servers by group.
-	Servers map[string]instance.Config
+	Servers map[string]adapter.Config
 	// Collectors are further metrics.
 	Collectors []prometheus.Collector
 	PProf      bool

@@ -7,7 +7,7 @@ import (
 	"net/http"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/internal/engine/preset"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

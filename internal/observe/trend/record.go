@@ -14,9 +14,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/engine/serverlog"
 	"github.com/hastate/hastate/internal/observe/describe"
-	"github.com/hastate/hastate/internal/process/serverlog"
+	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

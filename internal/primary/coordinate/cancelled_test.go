@@ -10,14 +10,15 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // willing is a holder that takes every drain back.
 type willing struct{ still }
 
-func (willing) CancelDrain(context.Context, string, *pb.CancelDrainRequest) (*pb.CancelDrainResponse, error) {
-	return &pb.CancelDrainResponse{Serves: true}, nil
+func (willing) CancelDrain(context.Context, string, *peerpb.CancelDrainRequest) (*peerpb.CancelDrainResponse, error) {
+	return &peerpb.CancelDrainResponse{Serves: true}, nil
 }
 
 // A holder that did not answer in time may drain on after its switchover has ended. When that drain

@@ -11,6 +11,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -99,13 +100,13 @@ type probe struct{ answer, canary time.Duration }
 
 // canvassOne asks one node, and with a probe its model server.
 func (c *Coordinator) canvassOne(ctx context.Context, group, node string, p probe) (election.Candidate, bool) {
-	var r *pb.CanvassResponse
+	var r *peerpb.CanvassResponse
 	call := c.call
 	if p != (probe{}) {
 		call = within // it may take its time: automatic failovers need the short calls
 	}
 	err := call(ctx, c.lead()+p.answer+p.canary, func(ctx context.Context) (err error) {
-		r, err = c.cfg.Peers.Canvass(ctx, node, &pb.CanvassRequest{
+		r, err = c.cfg.Peers.Canvass(ctx, node, &peerpb.CanvassRequest{
 			Group: group, ProbeMs: uint32(p.answer.Milliseconds()), CanaryMs: uint32(p.canary.Milliseconds()),
 		})
 		return err

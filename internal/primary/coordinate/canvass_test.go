@@ -11,7 +11,7 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/peerpb"
 )
 
 // frozen is a node whose model servers answer no probe.
@@ -20,13 +20,13 @@ type frozen struct {
 	probed chan struct{}
 }
 
-func (f frozen) Canvass(ctx context.Context, _ string, req *pb.CanvassRequest) (*pb.CanvassResponse, error) {
+func (f frozen) Canvass(ctx context.Context, _ string, req *peerpb.CanvassRequest) (*peerpb.CanvassResponse, error) {
 	if req.GetProbeMs() != 0 {
 		f.probed <- struct{}{}
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
-	return &pb.CanvassResponse{Present: true}, nil
+	return &peerpb.CanvassResponse{Present: true}, nil
 }
 
 // Many switchovers that wait for model servers hold up no failover.
@@ -64,10 +64,10 @@ func (f fixed) Now() clock.Instant { return clock.Instant(f) }
 // answering is a node that says how it stands.
 type answering struct {
 	still
-	answer *pb.CanvassResponse
+	answer *peerpb.CanvassResponse
 }
 
-func (a answering) Canvass(context.Context, string, *pb.CanvassRequest) (*pb.CanvassResponse, error) {
+func (a answering) Canvass(context.Context, string, *peerpb.CanvassRequest) (*peerpb.CanvassResponse, error) {
 	return a.answer, nil
 }
 
@@ -76,7 +76,7 @@ func TestCanvass_Ago(t *testing.T) {
 	now := clock.Instant(time.Hour)
 	c := &Coordinator{calls: make(chan struct{}, 1), cfg: Config{
 		Clock:   fixed(now),
-		Peers:   answering{answer: &pb.CanvassResponse{Present: true, RunningMs: 60_000, AilingMs: 1000}},
+		Peers:   answering{answer: &peerpb.CanvassResponse{Present: true, RunningMs: 60_000, AilingMs: 1000}},
 		Profile: election.Lan,
 	}}
 	got, _ := c.canvassOne(t.Context(), "g", "n2", probe{})

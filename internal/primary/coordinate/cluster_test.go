@@ -16,6 +16,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/coordinate"
 	"github.com/hastate/hastate/internal/primary/holder"
 	"github.com/hastate/hastate/internal/primary/holder/holdertest"
@@ -120,8 +121,8 @@ type cluster struct {
 	// canvasses counts what was asked of the nodes.
 	canvasses atomic.Uint32
 	// onFence, onNominate are asked first, if they are set.
-	onFence    func(ctx context.Context, node string, req *pb.FenceRequest) (*pb.FenceResponse, error)
-	onNominate func(node string, req *pb.NominateRequest) error
+	onFence    func(ctx context.Context, node string, req *peerpb.FenceRequest) (*peerpb.FenceResponse, error)
+	onNominate func(node string, req *peerpb.NominateRequest) error
 	onCanvass  func()
 	loggedBy   func(index uint64) time.Time
 	// edit changes the configuration of each holder that is started; nil: nothing does.
@@ -245,7 +246,7 @@ func (p peers) node(ctx context.Context, name string) (*holder.Holder, error) {
 	return n.h, nil
 }
 
-func (p peers) Canvass(ctx context.Context, name string, req *pb.CanvassRequest) (*pb.CanvassResponse, error) {
+func (p peers) Canvass(ctx context.Context, name string, req *peerpb.CanvassRequest) (*peerpb.CanvassResponse, error) {
 	p.cl.canvasses.Add(1)
 	p.cl.mu.Lock()
 	hook := p.cl.onCanvass
@@ -260,7 +261,11 @@ func (p peers) Canvass(ctx context.Context, name string, req *pb.CanvassRequest)
 	return h.Canvass(ctx, req), nil
 }
 
-func (p peers) Nominate(ctx context.Context, name string, req *pb.NominateRequest) (*pb.NominateResponse, error) {
+func (p peers) Nominate(
+	ctx context.Context,
+	name string,
+	req *peerpb.NominateRequest,
+) (*peerpb.NominateResponse, error) {
 	h, err := p.node(ctx, name)
 	if err != nil {
 		return nil, err
@@ -276,16 +281,16 @@ func (p peers) Nominate(ctx context.Context, name string, req *pb.NominateReques
 	return h.Nominate(ctx, req), nil
 }
 
-func (p peers) Granted(ctx context.Context, name string, req *pb.GrantedRequest) (*pb.GrantedResponse, error) {
+func (p peers) Granted(ctx context.Context, name string, req *peerpb.GrantedRequest) (*peerpb.GrantedResponse, error) {
 	h, err := p.node(ctx, name)
 	if err != nil {
 		return nil, err
 	}
 	h.Granted(ctx, req.GetGroup())
-	return &pb.GrantedResponse{}, nil
+	return &peerpb.GrantedResponse{}, nil
 }
 
-func (p peers) Fence(ctx context.Context, name string, req *pb.FenceRequest) (*pb.FenceResponse, error) {
+func (p peers) Fence(ctx context.Context, name string, req *peerpb.FenceRequest) (*peerpb.FenceResponse, error) {
 	h, err := p.node(ctx, name)
 	if err != nil {
 		return nil, err
@@ -304,8 +309,8 @@ func (p peers) Fence(ctx context.Context, name string, req *pb.FenceRequest) (*p
 func (p peers) CancelDrain(
 	ctx context.Context,
 	name string,
-	req *pb.CancelDrainRequest,
-) (*pb.CancelDrainResponse, error) {
+	req *peerpb.CancelDrainRequest,
+) (*peerpb.CancelDrainResponse, error) {
 	h, err := p.node(ctx, name)
 	if err != nil {
 		return nil, err

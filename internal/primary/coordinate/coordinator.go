@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	"github.com/hastate/hastate/internal/primary/failsafe"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -65,11 +66,11 @@ type Proposer interface {
 
 // Peers asks nodes, this one included. Every ctx has a deadline.
 type Peers interface {
-	Canvass(ctx context.Context, nodeID string, req *pb.CanvassRequest) (*pb.CanvassResponse, error)
-	Nominate(ctx context.Context, nodeID string, req *pb.NominateRequest) (*pb.NominateResponse, error)
-	Granted(ctx context.Context, nodeID string, req *pb.GrantedRequest) (*pb.GrantedResponse, error)
-	Fence(ctx context.Context, nodeID string, req *pb.FenceRequest) (*pb.FenceResponse, error)
-	CancelDrain(ctx context.Context, nodeID string, req *pb.CancelDrainRequest) (*pb.CancelDrainResponse, error)
+	Canvass(ctx context.Context, nodeID string, req *peerpb.CanvassRequest) (*peerpb.CanvassResponse, error)
+	Nominate(ctx context.Context, nodeID string, req *peerpb.NominateRequest) (*peerpb.NominateResponse, error)
+	Granted(ctx context.Context, nodeID string, req *peerpb.GrantedRequest) (*peerpb.GrantedResponse, error)
+	Fence(ctx context.Context, nodeID string, req *peerpb.FenceRequest) (*peerpb.FenceResponse, error)
+	CancelDrain(ctx context.Context, nodeID string, req *peerpb.CancelDrainRequest) (*peerpb.CancelDrainResponse, error)
 }
 
 // Config is what a Coordinator needs; all is required but LoggedBy, OffSite, Clock and Logger.

@@ -18,6 +18,7 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	"github.com/hastate/hastate/internal/state/cause"
 	"github.com/hastate/hastate/internal/state/feature"
@@ -353,7 +354,7 @@ func (c *Coordinator) tell(ctx context.Context, was *pb.Group, to string, number
 		g.Revoked = false
 	}
 	err := c.call(ctx, c.cfg.Profile.Heartbeat, func(ctx context.Context) error {
-		_, err := c.cfg.Peers.Granted(ctx, to, &pb.GrantedRequest{Group: g})
+		_, err := c.cfg.Peers.Granted(ctx, to, &peerpb.GrantedRequest{Group: g})
 		return err
 	})
 	if err != nil {
@@ -415,11 +416,11 @@ func (c *Coordinator) nominate(
 	cand election.Candidate,
 	force, prepare bool,
 ) (uint64, error) {
-	req := &pb.NominateRequest{
+	req := &peerpb.NominateRequest{
 		Group: g.GetName(), Nomination: c.number(), TtlMs: c.ttlMS(g), Epoch: g.GetEpoch(),
 		Force: force, Prepare: prepare, AfterLapse: !force && merelyLapsed(g),
 	}
-	var r *pb.NominateResponse
+	var r *peerpb.NominateResponse
 	ask := func(ctx context.Context) (err error) {
 		r, err = c.cfg.Peers.Nominate(ctx, cand.NodeID, req)
 		return err

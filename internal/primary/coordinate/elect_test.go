@@ -13,6 +13,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/coordinate"
 	"github.com/hastate/hastate/internal/primary/holder"
 	"github.com/hastate/hastate/internal/testutil/wait"
@@ -127,7 +128,7 @@ func TestNobodyThenSomebody(t *testing.T) {
 
 func TestARefusalTriesTheNext(t *testing.T) {
 	cl := newCluster(t, "n1", "n2")
-	cl.onNominate = func(name string, _ *pb.NominateRequest) error {
+	cl.onNominate = func(name string, _ *peerpb.NominateRequest) error {
 		if name == "n1" {
 			return errors.New("unreachable")
 		}
@@ -205,7 +206,7 @@ func TestPausedDuringAPlannedStop(t *testing.T) {
 	})
 	cl.mu.Lock()
 	leaving := cl.nodes["n1"].h
-	cl.onNominate = func(string, *pb.NominateRequest) error {
+	cl.onNominate = func(string, *peerpb.NominateRequest) error {
 		pause()
 		return nil
 	}
@@ -258,7 +259,7 @@ func TestNominationsAreNeverRepeated(t *testing.T) {
 	cl := newCluster(t, "n1", "n2")
 	var mu sync.Mutex
 	seen := map[uint64]string{} // guarded by mu
-	cl.onNominate = func(name string, req *pb.NominateRequest) error {
+	cl.onNominate = func(name string, req *peerpb.NominateRequest) error {
 		mu.Lock()
 		defer mu.Unlock()
 		if was, ok := seen[req.GetNomination()]; ok {

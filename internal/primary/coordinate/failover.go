@@ -15,6 +15,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/state/cause"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -76,7 +77,7 @@ func (c *Coordinator) failover(
 		}
 		fencing.Go(func() {
 			// Best effort: it makes the holder release sooner.
-			r, err := c.cfg.Peers.Fence(fenceCtx, g.GetHolder(), &pb.FenceRequest{
+			r, err := c.cfg.Peers.Fence(fenceCtx, g.GetHolder(), &peerpb.FenceRequest{
 				Group:  name,
 				Epoch:  g.GetEpoch(),
 				Reason: ch.reason,

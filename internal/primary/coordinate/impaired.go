@@ -8,8 +8,8 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/primary/rollout"
 	"github.com/hastate/hastate/internal/state/cause"
-	"github.com/hastate/hastate/rollout"
 )
 
 // impairedPause is the least time between two attempts to replace a group's impaired primary.

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -41,7 +42,7 @@ func TestFailoverOfAVacantGroupIsPatient(t *testing.T) {
 	cl, _ := pausedWithoutPrimary(t, "n2")
 	var asked atomic.Int32
 	cl.mu.Lock()
-	cl.onNominate = func(string, *pb.NominateRequest) error {
+	cl.onNominate = func(string, *peerpb.NominateRequest) error {
 		if asked.Add(1) == 1 {
 			return errors.New("not yet")
 		}
@@ -61,7 +62,7 @@ func (cl *cluster) late(node string, seen *pb.Group, cmd *pb.Command) {
 	cl.tb.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	r := cl.nodes[node].h.Nominate(ctx, &pb.NominateRequest{
+	r := cl.nodes[node].h.Nominate(ctx, &peerpb.NominateRequest{
 		Group:      "g",
 		Nomination: lateNomination,
 		Epoch:      seen.GetEpoch(),
@@ -90,7 +91,7 @@ func (cl *cluster) grantedLate(seen *pb.Group) {
 	})
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
-	cl.onNominate = func(string, *pb.NominateRequest) error {
+	cl.onNominate = func(string, *peerpb.NominateRequest) error {
 		grant()
 		return nil
 	}
@@ -115,7 +116,7 @@ func TestFailoverOfAVacantGroupThatIsGrantedWhileRefused(t *testing.T) {
 	cl.grantedLate(seen)
 	cl.mu.Lock()
 	grant := cl.onNominate
-	cl.onNominate = func(node string, req *pb.NominateRequest) error {
+	cl.onNominate = func(node string, req *peerpb.NominateRequest) error {
 		return errors.Join(grant(node, req), errors.New("it already holds the lease"))
 	}
 	cl.mu.Unlock()
@@ -131,7 +132,7 @@ func TestFailoverOfAVacantGroupThatIsGrantedBetweenAttempts(t *testing.T) {
 		cl.grantedLate(seen)
 		cl.mu.Lock()
 		grant := cl.onNominate
-		cl.onNominate = func(node string, req *pb.NominateRequest) error {
+		cl.onNominate = func(node string, req *peerpb.NominateRequest) error {
 			// Fake time passes only in the retry pause.
 			time.AfterFunc(time.Millisecond, func() { _ = grant(node, req) })
 			return errors.New("not now")

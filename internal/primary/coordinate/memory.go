@@ -8,8 +8,8 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/primary/rollout"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/rollout"
 )
 
 // busyTime is how long an instance that was getting a model is taken to do so still when its node

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -28,12 +29,12 @@ func (*twoSites) Instances(string) []*pb.Instance {
 func (*twoSites) Applied() (index, term uint64)      { return 0, 0 }
 func (*twoSites) Rollout(string) (*pb.Rollout, bool) { return nil, false }
 
-func (s *twoSites) Canvass(_ context.Context, node string, _ *pb.CanvassRequest) (*pb.CanvassResponse, error) {
+func (s *twoSites) Canvass(_ context.Context, node string, _ *peerpb.CanvassRequest) (*peerpb.CanvassResponse, error) {
 	if node == "n1" {
-		return &pb.CanvassResponse{Present: true, State: s.main}, nil
+		return &peerpb.CanvassResponse{Present: true, State: s.main}, nil
 	}
 	s.askedOffSite.Store(true)
-	return &pb.CanvassResponse{Present: true, State: pb.InstanceState_INSTANCE_STATE_READY}, nil
+	return &peerpb.CanvassResponse{Present: true, State: pb.InstanceState_INSTANCE_STATE_READY}, nil
 }
 
 func TestCanvass_AsksOffSiteOnlyIfItCouldWin(t *testing.T) {

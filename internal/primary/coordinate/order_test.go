@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -165,7 +166,7 @@ func TestSwitchoverAsksOnce(t *testing.T) {
 	cl.serves("n1")
 	var asked atomic.Int32
 	cl.mu.Lock()
-	cl.onNominate = func(string, *pb.NominateRequest) error {
+	cl.onNominate = func(string, *peerpb.NominateRequest) error {
 		asked.Add(1)
 		return nil
 	}
@@ -191,7 +192,7 @@ func TestSwitchoverGoesBackIfTheTargetWithdraws(t *testing.T) {
 		}, nil)
 		var asked int
 		cl.mu.Lock()
-		cl.onNominate = func(name string, _ *pb.NominateRequest) error {
+		cl.onNominate = func(name string, _ *peerpb.NominateRequest) error {
 			asked++
 			if name == "n2" && asked > 1 {
 				return errors.New("withdrawn")
@@ -212,7 +213,7 @@ func TestSwitchoverWithAnUnreachableHolder(t *testing.T) {
 	cl.lead(1)
 	before := cl.serves("n1")
 	cl.mu.Lock()
-	cl.onFence = func(context.Context, string, *pb.FenceRequest) (*pb.FenceResponse, error) {
+	cl.onFence = func(context.Context, string, *peerpb.FenceRequest) (*peerpb.FenceResponse, error) {
 		return nil, errors.New("connection reset")
 	}
 	cl.mu.Unlock()
@@ -235,7 +236,7 @@ func TestSwitchoverWithAHolderThatHangs(t *testing.T) {
 	cl.lead(1)
 	before := cl.serves("n1")
 	cl.mu.Lock()
-	cl.onFence = func(ctx context.Context, name string, _ *pb.FenceRequest) (*pb.FenceResponse, error) {
+	cl.onFence = func(ctx context.Context, name string, _ *peerpb.FenceRequest) (*peerpb.FenceResponse, error) {
 		cl.isolate(name, true)
 		<-ctx.Done()
 		return nil, ctx.Err()
@@ -260,7 +261,7 @@ func TestSwitchoverWhoseAnswerIsLost(t *testing.T) {
 	cl.lead(1)
 	cl.serves("n1")
 	cl.mu.Lock()
-	cl.onFence = func(ctx context.Context, name string, _ *pb.FenceRequest) (*pb.FenceResponse, error) {
+	cl.onFence = func(ctx context.Context, name string, _ *peerpb.FenceRequest) (*peerpb.FenceResponse, error) {
 		cl.server(name).Die()
 		<-ctx.Done()
 		return nil, ctx.Err()
@@ -280,8 +281,8 @@ func TestSwitchoverWithAHolderThatDoesNotGiveUp(t *testing.T) {
 	cl.lead(1)
 	before := cl.serves("n1")
 	cl.mu.Lock()
-	cl.onFence = func(context.Context, string, *pb.FenceRequest) (*pb.FenceResponse, error) {
-		return &pb.FenceResponse{Reason: "the epoch is not held here"}, nil
+	cl.onFence = func(context.Context, string, *peerpb.FenceRequest) (*peerpb.FenceResponse, error) {
+		return &peerpb.FenceResponse{Reason: "the epoch is not held here"}, nil
 	}
 	cl.mu.Unlock()
 	_, err := cl.c.Switchover(context.Background(), &pb.SwitchoverRequest{Group: "g", To: "n2"})
@@ -299,7 +300,7 @@ func TestOneOrderAtATime(t *testing.T) {
 	cl.serves("n1")
 	begun, goOn := make(chan struct{}), make(chan struct{})
 	cl.mu.Lock()
-	cl.onFence = func(context.Context, string, *pb.FenceRequest) (*pb.FenceResponse, error) {
+	cl.onFence = func(context.Context, string, *peerpb.FenceRequest) (*peerpb.FenceResponse, error) {
 		close(begun)
 		<-goOn
 		return nil, nil

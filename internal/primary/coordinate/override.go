@@ -11,8 +11,9 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/primary/rollout"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/rollout"
 )
 
 // switchingOver is what an order is that others may end.
@@ -61,9 +62,13 @@ func (c *Coordinator) CancelSwitchover(ctx context.Context, group string) error 
 		return fmt.Errorf("%w: no primary of group %q is draining: %s",
 			hastate.ErrPrecondition, group, c.whereNow(group))
 	}
-	var r *pb.CancelDrainResponse
+	var r *peerpb.CancelDrainResponse
 	err := c.call(ctx, cancelTimeout, func(ctx context.Context) (err error) {
-		r, err = c.cfg.Peers.CancelDrain(ctx, g.GetHolder(), &pb.CancelDrainRequest{Group: group, Epoch: g.GetEpoch()})
+		r, err = c.cfg.Peers.CancelDrain(
+			ctx,
+			g.GetHolder(),
+			&peerpb.CancelDrainRequest{Group: group, Epoch: g.GetEpoch()},
+		)
 		return err
 	})
 	switch {

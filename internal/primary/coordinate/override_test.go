@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -93,7 +94,7 @@ func TestSwitchoverCancelledWhileItWarms(t *testing.T) {
 			close(warms)
 			<-goOn
 		})
-		cl.onNominate = func(string, *pb.NominateRequest) error {
+		cl.onNominate = func(string, *peerpb.NominateRequest) error {
 			first()
 			return nil
 		}
@@ -126,7 +127,7 @@ func TestSwitchoverCancelledIsOver(t *testing.T) {
 		cl := newCluster(t, "n1", "n2")
 		cl.lead(1)
 		cl.mu.Lock()
-		cl.onFence = func(ctx context.Context, node string, req *pb.FenceRequest) (*pb.FenceResponse, error) {
+		cl.onFence = func(ctx context.Context, node string, req *peerpb.FenceRequest) (*peerpb.FenceResponse, error) {
 			r := cl.nodes[node].h.Fence(ctx, req)
 			if !r.GetFenced() {
 				wait.Elapse(20 * time.Millisecond) // the answer takes a while to arrive
@@ -285,7 +286,7 @@ func TestForcedFailoverAfterTheDrain(t *testing.T) {
 				ended := cl.drains("n2")
 				if tc.unwilling {
 					cl.mu.Lock()
-					cl.onNominate = func(node string, _ *pb.NominateRequest) error {
+					cl.onNominate = func(node string, _ *peerpb.NominateRequest) error {
 						if g, _ := cl.log.Group("g"); node == "n2" && g.GetEpoch() == before.GetEpoch() {
 							return errors.New("not now")
 						}
@@ -405,7 +406,7 @@ func TestFailoverToNobodyWilling(t *testing.T) {
 	before := cl.serves("n1")
 	ended := cl.drains("n2")
 	cl.mu.Lock()
-	cl.onNominate = func(string, *pb.NominateRequest) error { return errors.New("it cannot") }
+	cl.onNominate = func(string, *peerpb.NominateRequest) error { return errors.New("it cannot") }
 	cl.mu.Unlock()
 	_, err := cl.c.Failover(t.Context(), &pb.FailoverRequest{Group: "g", Force: true})
 	if !errors.Is(err, hastate.ErrPrecondition) ||

@@ -11,6 +11,7 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -31,13 +32,13 @@ func (a asleep) Instances(string) []*pb.Instance {
 }
 
 // Canvass answers for a primary that may load its model with the next request.
-func (a asleep) Canvass(_ context.Context, node string, _ *pb.CanvassRequest) (*pb.CanvassResponse, error) {
+func (a asleep) Canvass(_ context.Context, node string, _ *peerpb.CanvassRequest) (*peerpb.CanvassResponse, error) {
 	if node != "n1" {
 		a.others.Add(1)
 		return nil, errors.New("it is down")
 	}
 	a.primary.Add(1)
-	return &pb.CanvassResponse{Present: true, State: pb.InstanceState_INSTANCE_STATE_LIVE}, nil
+	return &peerpb.CanvassResponse{Present: true, State: pb.InstanceState_INSTANCE_STATE_LIVE}, nil
 }
 
 // A primary that sleeps is not replaced while something else decides about the group, nor soon

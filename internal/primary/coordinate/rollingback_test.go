@@ -11,6 +11,7 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -27,12 +28,20 @@ func (s *rollingBack) Instances(string) []*pb.Instance {
 	return []*pb.Instance{{Group: "g", NodeId: "n1"}, {Group: "g", NodeId: "n2"}, {Group: "g", NodeId: "n3"}}
 }
 
-func (s *rollingBack) Canvass(_ context.Context, node string, _ *pb.CanvassRequest) (*pb.CanvassResponse, error) {
+func (s *rollingBack) Canvass(
+	_ context.Context,
+	node string,
+	_ *peerpb.CanvassRequest,
+) (*peerpb.CanvassResponse, error) {
 	digest := s.rollout.GetPrevious().GetDigest()
 	if node == s.group.GetHolder() {
 		digest = s.rollout.GetTarget().GetDigest()
 	}
-	return &pb.CanvassResponse{Present: true, State: pb.InstanceState_INSTANCE_STATE_READY, ModelDigest: digest}, nil
+	return &peerpb.CanvassResponse{
+		Present:     true,
+		State:       pb.InstanceState_INSTANCE_STATE_READY,
+		ModelDigest: digest,
+	}, nil
 }
 
 func (s *rollingBack) Propose(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {

@@ -15,10 +15,11 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/primary/rollout"
 	"github.com/hastate/hastate/internal/primary/spare"
 	"github.com/hastate/hastate/internal/state/cause"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/rollout"
 )
 
 const (
@@ -182,9 +183,9 @@ func (c *Coordinator) measure(ctx context.Context, v *rollout.View, seen *memory
 // from the step or the grant on, so it does not matter who leads. No response is no evidence: the
 // next poll asks again.
 func (c *Coordinator) traffic(ctx context.Context, r *pb.Rollout, g *pb.Group, node string) rollout.Traffic {
-	var answer *pb.CanvassResponse
+	var answer *peerpb.CanvassResponse
 	err := c.call(ctx, c.lead(), func(ctx context.Context) (err error) {
-		answer, err = c.cfg.Peers.Canvass(ctx, node, &pb.CanvassRequest{
+		answer, err = c.cfg.Peers.Canvass(ctx, node, &peerpb.CanvassRequest{
 			Group:      g.GetName(),
 			CountSince: max(r.GetStepIndex(), g.GetEpoch()),
 		})

@@ -11,6 +11,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/spare"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -84,7 +85,7 @@ func (c *Coordinator) reserver(group, node string) spare.Reserver {
 	return func(ctx context.Context, length time.Duration) (*pb.Spare, error) {
 		ctx, cancel := context.WithTimeout(ctx, c.lead()+probeTime)
 		defer cancel()
-		request := &pb.CanvassRequest{Group: group, ReserveSpareMs: new(uint32(length.Milliseconds()))}
+		request := &peerpb.CanvassRequest{Group: group, ReserveSpareMs: new(uint32(length.Milliseconds()))}
 		response, err := c.cfg.Peers.Canvass(ctx, node, request)
 		return response.GetSpare(), err
 	}

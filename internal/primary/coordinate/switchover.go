@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/spare"
 	"github.com/hastate/hastate/internal/state/cause"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -239,7 +240,7 @@ func (c *Coordinator) fence(ctx context.Context, o *order, g *pb.Group, reason, 
 		over = !lapsed && limited.Err() == nil
 		cancel()
 	})
-	r, err := c.cfg.Peers.Fence(limited, g.GetHolder(), &pb.FenceRequest{
+	r, err := c.cfg.Peers.Fence(limited, g.GetHolder(), &peerpb.FenceRequest{
 		Group:   g.GetName(),
 		Epoch:   g.GetEpoch(),
 		DrainMs: uint32(drain.Milliseconds()),

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/holder/holdertest"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -69,7 +70,7 @@ func TestFailover_TargetFailsLater(t *testing.T) {
 			cl.serves("n1")
 			cl.server("n2").On(c.promote, nil, nil)
 			cl.mu.Lock()
-			cl.onNominate = func(node string, _ *pb.NominateRequest) error {
+			cl.onNominate = func(node string, _ *peerpb.NominateRequest) error {
 				g, _ := cl.log.Group("g")
 				if c.withdraws && node == "n2" && (g.GetRevoked() || g.GetPhase() == vacant) {
 					return errors.New("withdrawn")

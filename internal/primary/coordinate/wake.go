@@ -9,17 +9,18 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // wakeTimeout bounds the wait for a sleeping or cold standby. Its node gives up sooner.
-const wakeTimeout = instance.DefaultLoadTimeout + time.Minute
+const wakeTimeout = adapter.DefaultLoadTimeout + time.Minute
 
 // wakeAllowance is how much longer an election in the group may take because it wakes a standby.
 func (c *Coordinator) wakeAllowance(group string) time.Duration {
 	if slices.ContainsFunc(c.cfg.State.Instances(group), func(in *pb.Instance) bool {
-		return instance.Suspended(in) != ""
+		return adapter.Suspended(in) != ""
 	}) {
 		return wakeTimeout
 	}
@@ -58,7 +59,7 @@ func (c *Coordinator) withdraw(ctx context.Context, group string) {
 	for _, node := range nodes {
 		wg.Go(func() {
 			_ = within(context.WithoutCancel(ctx), c.lead(), func(ctx context.Context) error {
-				_, err := c.cfg.Peers.Nominate(ctx, node, &pb.NominateRequest{Group: group, Withdraw: true})
+				_, err := c.cfg.Peers.Nominate(ctx, node, &peerpb.NominateRequest{Group: group, Withdraw: true})
 				return err
 			})
 		})

@@ -12,8 +12,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/primary/holder"
 	"github.com/hastate/hastate/internal/primary/holder/holdertest"
 	"github.com/hastate/hastate/internal/testutil/wait"
@@ -26,7 +26,7 @@ const startTime = 45 * time.Second
 // suspendable is a server in standby mode sleep or cold.
 type suspendable struct {
 	*holdertest.Server
-	mode instance.Standby
+	mode adapter.Standby
 
 	mu              sync.Mutex
 	suspends, wakes int
@@ -42,10 +42,10 @@ func (s *suspendable) Suspend(context.Context) error {
 }
 
 func (s *suspendable) suspended(st *holder.Status) {
-	st.State, st.Reason = pb.InstanceState_INSTANCE_STATE_WARM, instance.ReasonAsleep
-	st.Stopped = s.mode == instance.StandbyCold
+	st.State, st.Reason = pb.InstanceState_INSTANCE_STATE_WARM, adapter.ReasonAsleep
+	st.Stopped = s.mode == adapter.StandbyCold
 	if st.Stopped {
-		st.Reason = instance.ReasonCold
+		st.Reason = adapter.ReasonCold
 	}
 }
 
@@ -57,7 +57,7 @@ func (s *suspendable) wake(ctx context.Context) error {
 	if failure != nil {
 		return failure
 	}
-	if s.mode == instance.StandbyCold { // its port is closed while it starts
+	if s.mode == adapter.StandbyCold { // its port is closed while it starts
 		s.Set(func(st *holder.Status) { st.State, st.Stopped = pb.InstanceState_INSTANCE_STATE_DOWN, false })
 	}
 	return retry.Sleep(ctx, startTime)
@@ -74,14 +74,14 @@ func (s *suspendable) expect(t *testing.T, when string, suspends, wakes int) {
 
 // standbyCluster starts nodes a, b, ... in the given modes, without a leader. Cold servers begin
 // stopped.
-func standbyCluster(t *testing.T, modes ...instance.Standby) (*cluster, []*suspendable) {
+func standbyCluster(t *testing.T, modes ...adapter.Standby) (*cluster, []*suspendable) {
 	t.Helper()
 	cl := newCluster(t)
 	var servers []*suspendable
 	for i, mode := range modes {
 		s := &suspendable{Server: holdertest.NewServer(), mode: mode}
 		s.OnLoad(s.wake)
-		if mode == instance.StandbyCold {
+		if mode == adapter.StandbyCold {
 			s.Set(s.suspended)
 		}
 		cl.edit = func(cfg *holder.Config) {
@@ -97,7 +97,7 @@ func standbyCluster(t *testing.T, modes ...instance.Standby) (*cluster, []*suspe
 
 func TestStandby_FirstElectionStartsOneColdServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		cl, s := standbyCluster(t, instance.StandbyCold, instance.StandbyCold)
+		cl, s := standbyCluster(t, adapter.StandbyCold, adapter.StandbyCold)
 		cl.lead(1)
 		wait.Elapse(startTime / 2)
 		cl.stop()
@@ -111,7 +111,7 @@ func TestStandby_FirstElectionStartsOneColdServer(t *testing.T) {
 
 func TestStandby_SleepsOnlyWhileAnotherServes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		cl, s := standbyCluster(t, instance.StandbySleep, instance.StandbySleep)
+		cl, s := standbyCluster(t, adapter.StandbySleep, adapter.StandbySleep)
 		wait.Elapse(10 * time.Second)
 		s[1].expect(t, "before the first election", 0, 0)
 		cl.lead(1)
@@ -138,7 +138,7 @@ func TestStandby_SleepsOnlyWhileAnotherServes(t *testing.T) {
 func TestStandby_FailoverOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cl, s := standbyCluster(
-			t, instance.StandbyHot, instance.StandbyCold, instance.StandbySleep, instance.StandbyHot,
+			t, adapter.StandbyHot, adapter.StandbyCold, adapter.StandbySleep, adapter.StandbyHot,
 		)
 		cl.lead(1)
 		for i, name := range []string{"a", "d", "c", "b"} {
@@ -154,7 +154,7 @@ func TestStandby_FailoverOrder(t *testing.T) {
 
 func TestStandby_WakeFailureTriesTheNext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		cl, s := standbyCluster(t, instance.StandbyHot, instance.StandbyCold, instance.StandbyCold)
+		cl, s := standbyCluster(t, adapter.StandbyHot, adapter.StandbyCold, adapter.StandbyCold)
 		s[1].failure = errors.New("out of memory")
 		cl.lead(1)
 		cl.serves("a")
@@ -179,7 +179,7 @@ func TestStandby_PlannedMoveWakesItsTargetFirst(t *testing.T) {
 	for name, move := range moves {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				cl, s := standbyCluster(t, instance.StandbySleep, instance.StandbyCold)
+				cl, s := standbyCluster(t, adapter.StandbySleep, adapter.StandbyCold)
 				cl.lead(1)
 				cl.serves("a")
 				done := make(chan error, 1)
@@ -205,7 +205,7 @@ func TestStandby_PlannedMoveWakesItsTargetFirst(t *testing.T) {
 
 func TestStandby_ForcedFailoverWaitsForAColdStart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		cl, _ := standbyCluster(t, instance.StandbyHot, instance.StandbyCold)
+		cl, _ := standbyCluster(t, adapter.StandbyHot, adapter.StandbyCold)
 		cl.lead(1)
 		cl.serves("a")
 		if got, err := cl.c.Failover(t.Context(), &pb.FailoverRequest{Group: "g", Force: true}); got.GetTo() != "b" {
@@ -215,14 +215,14 @@ func TestStandby_ForcedFailoverWaitsForAColdStart(t *testing.T) {
 }
 
 func TestStandby_CanceledSwitchoverSuspendsItsTarget(t *testing.T) {
-	for _, mode := range []instance.Standby{instance.StandbySleep, instance.StandbyCold} {
+	for _, mode := range []adapter.Standby{adapter.StandbySleep, adapter.StandbyCold} {
 		t.Run(string(mode), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				cl, s := standbyCluster(t, instance.StandbyHot, mode)
+				cl, s := standbyCluster(t, adapter.StandbyHot, mode)
 				cl.lead(1)
 				first := cl.serves("a")
 				wait.Elapse(5 * time.Second)
-				before := slices.Index([]instance.Standby{instance.StandbyCold, instance.StandbySleep}, mode)
+				before := slices.Index([]adapter.Standby{adapter.StandbyCold, adapter.StandbySleep}, mode)
 				ctx, cancel := context.WithTimeout(t.Context(), startTime-time.Second)
 				defer cancel()
 				if _, err := cl.c.Switchover(ctx, &pb.SwitchoverRequest{Group: "g"}); err == nil {
@@ -240,7 +240,7 @@ func TestStandby_CanceledSwitchoverSuspendsItsTarget(t *testing.T) {
 
 func TestStandby_StaysAwakeDuringARollout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		cl, s := standbyCluster(t, instance.StandbyHot, instance.StandbySleep)
+		cl, s := standbyCluster(t, adapter.StandbyHot, adapter.StandbySleep)
 		cl.log.SetRollout(&pb.Rollout{
 			Group:  "g",
 			Number: 1,

@@ -9,9 +9,10 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/internal/health/condition"
+	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/primary/rollout"
+	"github.com/hastate/hastate/internal/status/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/rollout"
 )
 
 // Preference returns what a group requires of its next primary. r is the group's newest rollout,
@@ -37,7 +38,7 @@ func Preference(g *pb.Group, r *pb.Rollout, newest uint64) election.Preference {
 }
 
 // Candidate converts a node's response to a canvass.
-func Candidate(node string, r *pb.CanvassResponse) election.Candidate {
+func Candidate(node string, r *peerpb.CanvassResponse) election.Candidate {
 	return election.Candidate{
 		NodeID:          node,
 		State:           r.GetState(),

@@ -6,8 +6,8 @@ import (
 	"cmp"
 
 	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/internal/primary/rollout"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/rollout"
 )
 
 // Substitutes returns the nodes whose instances may serve requests in place of a group's primary,

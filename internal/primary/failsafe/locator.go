@@ -11,7 +11,6 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/base/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -59,7 +58,7 @@ func (l *Locator) Run(ctx context.Context) error {
 	var calls sync.WaitGroup
 	defer calls.Wait()
 	l.found.Store(time.Now().UnixNano())
-	for tick, round := 0, 0; retry.Sleep(ctx, timeralign.In(l.Profile.Renew)) == nil; tick++ {
+	for tick, round := 0, 0; retry.Sleep(ctx, clock.InAligned(l.Profile.Renew)) == nil; tick++ {
 		if !l.Stale() {
 			l.found.Store(time.Now().UnixNano())
 			continue

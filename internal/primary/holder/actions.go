@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -65,7 +66,7 @@ func (l *loop) answer(act actAnswer) {
 		delete(l.answers, act.id)
 		waiter <- act.response
 	}
-	if resp, ok := act.response.(*pb.NominateResponse); ok && resp.GetConsent() {
+	if resp, ok := act.response.(*peerpb.NominateResponse); ok && resp.GetConsent() {
 		l.prefetchClock()
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -24,7 +25,7 @@ func (f *failing) is(d time.Duration, state pb.InstanceState) {
 // consents reports whether it would take the next epoch.
 func (f *failing) consents(d time.Duration) bool {
 	f.t.Helper()
-	return f.do(d, evNominate{req: &pb.NominateRequest{Nomination: f.epoch + 1, Epoch: f.epoch}}) == "consent=true"
+	return f.do(d, evNominate{req: &peerpb.NominateRequest{Nomination: f.epoch + 1, Epoch: f.epoch}}) == "consent=true"
 }
 
 // fails has it promoted and fail. ends: it is down, which is known before the call returns, and

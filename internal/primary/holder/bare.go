@@ -10,12 +10,12 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/engine/preset"
+	"github.com/hastate/hastate/internal/primary/rollout"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/rollout"
 )
 
 const (
@@ -145,7 +145,7 @@ func provesUnable(err error) bool {
 		hastate.ErrOutcomeUnknown,
 		preset.ErrBusy,
 		preset.ErrKey,
-		instance.ErrWhichModel,
+		adapter.ErrWhichModel,
 	}
 	return !slices.ContainsFunc(inconclusive, func(target error) bool { return errors.Is(err, target) })
 }

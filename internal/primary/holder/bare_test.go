@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/engine/preset"
 	"github.com/hastate/hastate/internal/primary/holder"
 	"github.com/hastate/hastate/internal/primary/holder/holdertest"
 	"github.com/hastate/hastate/internal/testutil/wait"
@@ -71,7 +71,7 @@ func TestBarePrimary(t *testing.T) {
 			name:    "nobody knows which model",
 			standby: ready,
 			after:   live,
-			load:    func(context.Context, int32) error { return instance.ErrWhichModel },
+			load:    func(context.Context, int32) error { return adapter.ErrWhichModel },
 		},
 		{
 			name:    "it cannot be told to, and answers",

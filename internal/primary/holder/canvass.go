@@ -11,13 +11,14 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
-	"github.com/hastate/hastate/internal/health/condition"
+	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/status/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // Canvass describes the instance as a candidate. It uses the last status, and also probes the
 // instance if the request asks for that.
-func (h *Holder) Canvass(ctx context.Context, req *pb.CanvassRequest) *pb.CanvassResponse {
+func (h *Holder) Canvass(ctx context.Context, req *peerpb.CanvassRequest) *peerpb.CanvassResponse {
 	probeFailure := h.probeFor(ctx, req)
 	snap := h.Status()
 	applied, _ := h.cfg.State.Applied()
@@ -35,7 +36,7 @@ func (h *Holder) Canvass(ctx context.Context, req *pb.CanvassRequest) *pb.Canvas
 		reason = condition.ForOlderNodes(code, state, reason)
 	}
 	unwilling := snap.unwilling(h.cfg.Clock.Now())
-	resp := &pb.CanvassResponse{
+	resp := &peerpb.CanvassResponse{
 		Present:         true,
 		AilingMs:        clock.Millis(ailing),
 		RunningMs:       clock.Millis(h.cfg.Clock.Now().Sub(h.startedAt)),
@@ -55,7 +56,7 @@ func (h *Holder) Canvass(ctx context.Context, req *pb.CanvassRequest) *pb.Canvas
 
 // probeFor runs the probe and the canary that a canvass asks for. It returns why one of them
 // failed, or empty. A time limit of 0 in the request means that the check is not wanted.
-func (h *Holder) probeFor(ctx context.Context, req *pb.CanvassRequest) string {
+func (h *Holder) probeFor(ctx context.Context, req *peerpb.CanvassRequest) string {
 	probeLimit := time.Duration(req.GetProbeMs()) * time.Millisecond
 	if probeLimit == 0 || !h.mayProbe() {
 		return ""

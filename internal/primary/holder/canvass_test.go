@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -27,7 +28,7 @@ func (emptyState) Applied() (index, term uint64) { return 0, 0 }
 func TestCanvass_FailedProbeDuringWakeUp(t *testing.T) {
 	h := &Holder{cfg: Config{Instance: failingProbe{}, State: emptyState{}, Clock: clock.Boot{}}}
 	h.snap = Snapshot{Known: true, Status: Status{State: pb.InstanceState_INSTANCE_STATE_READY}}
-	req := &pb.CanvassRequest{ProbeMs: 1000}
+	req := &peerpb.CanvassRequest{ProbeMs: 1000}
 
 	resp := h.Canvass(t.Context(), req)
 	if resp.GetState() != pb.InstanceState_INSTANCE_STATE_DOWN {
@@ -67,7 +68,7 @@ func TestCanvass_OnlyACanaryTimeoutNamesTheSetting(t *testing.T) {
 			h := &Holder{cfg: Config{Instance: failingCanary{err: err}, State: emptyState{}, Clock: clock.Boot{}}}
 			h.snap = Snapshot{Known: true, Status: Status{State: pb.InstanceState_INSTANCE_STATE_READY}}
 
-			resp := h.Canvass(t.Context(), &pb.CanvassRequest{Group: "speech", ProbeMs: 1000, CanaryMs: 10000})
+			resp := h.Canvass(t.Context(), &peerpb.CanvassRequest{Group: "speech", ProbeMs: 1000, CanaryMs: 10000})
 			if !strings.HasSuffix(resp.GetReason(), want) {
 				t.Errorf("got %q, want it to end with %q", resp.GetReason(), want)
 			}

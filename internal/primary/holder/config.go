@@ -11,8 +11,8 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -23,9 +23,9 @@ type Config struct {
 	Group    string
 	Instance Instance
 	// Standby is what the instance does while another one serves.
-	Standby instance.Standby
+	Standby adapter.Standby
 	// Suspender is needed unless Standby is hot.
-	Suspender instance.Suspender
+	Suspender adapter.Suspender
 	// Spare is set if the instance is on spare GPUs. Package spare then wakes and suspends it: see
 	// Join and Rest.
 	Spare bool

@@ -8,6 +8,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -77,15 +78,15 @@ func (e evIdle) apply(m *machine, now clock.Instant) {
 // apply cancels a drain that is still waiting for the gate.
 func (e evCancelDrain) apply(m *machine, now clock.Instant) {
 	if why := m.whyDrainIsFinal(now, e.epoch); why != "" {
-		m.emit(actAnswer{id: e.id, response: &pb.CancelDrainResponse{Reason: why}})
+		m.emit(actAnswer{id: e.id, response: &peerpb.CancelDrainResponse{Reason: why}})
 		return
 	}
 
 	// Fail the waiting Fence requests, and answer the operator.
 	for _, id := range m.fence.waiters {
-		m.emit(actAnswer{id: id, response: &pb.FenceResponse{Reason: reasonCancelled}})
+		m.emit(actAnswer{id: id, response: &peerpb.FenceResponse{Reason: reasonCancelled}})
 	}
-	m.emit(actAnswer{id: e.id, response: &pb.CancelDrainResponse{Serves: true}})
+	m.emit(actAnswer{id: e.id, response: &peerpb.CancelDrainResponse{Serves: true}})
 	m.emit(actStopWaiting{})
 	m.logf("epoch %d continues: %s", m.lease.Epoch(), reasonCancelled)
 

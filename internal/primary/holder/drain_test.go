@@ -10,6 +10,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -19,7 +20,7 @@ func TestMachineDrainBehindAGate(t *testing.T) {
 	ask := func(id uint64, drain uint32) evFence {
 		return evFence{
 			id:  id,
-			req: &pb.FenceRequest{Group: "g", Epoch: 5, DrainMs: drain, Reason: "operator: kernel", To: "n2"},
+			req: &peerpb.FenceRequest{Group: "g", Epoch: 5, DrainMs: drain, Reason: "operator: kernel", To: "n2"},
 		}
 	}
 	for _, c := range []struct {
@@ -105,12 +106,12 @@ func TestMachineDrainBehindAGate(t *testing.T) {
 func TestMachineCancelledBeforeItWasAnnounced(t *testing.T) {
 	s := newScript(t, false)
 	s.m.gated = true
-	s.expect(0, evNominate{id: 1, req: &pb.NominateRequest{Group: "g", Nomination: 7}}, "consent=true")
+	s.expect(0, evNominate{id: 1, req: &peerpb.NominateRequest{Group: "g", Nomination: 7}}, "consent=true")
 	s.expect(10*ms, s.grant(5, 7), "STANDBY 5, promote 5")
 	s.expect(20*ms, evPromoted{epoch: 5}, "PRIMARY 5, serve")
 	s.expect(
 		30*ms,
-		evFence{id: 2, req: &pb.FenceRequest{Group: "g", Epoch: 5, DrainMs: 5000}},
+		evFence{id: 2, req: &peerpb.FenceRequest{Group: "g", Epoch: 5, DrainMs: 5000}},
 		"DRAINING 5, await idle",
 	)
 	s.expect(40*ms, evServed{epoch: 5}, "")
@@ -119,16 +120,16 @@ func TestMachineCancelledBeforeItWasAnnounced(t *testing.T) {
 
 // releaseOf lets the instance be silenced and returns what the holder releases with, and what it
 // told whoever had asked it to give up.
-func releaseOf(t *testing.T, s *script, at clock.Instant) (*pb.Release, *pb.FenceResponse) {
+func releaseOf(t *testing.T, s *script, at clock.Instant) (*pb.Release, *peerpb.FenceResponse) {
 	t.Helper()
-	var told *pb.FenceResponse
+	var told *peerpb.FenceResponse
 	for _, ev := range []event{evDemoted{epoch: 5, call: s.m.fence.call}, evTimer{}} {
 		for _, a := range s.m.step(at, ev) {
 			switch a := a.(type) {
 			case actRelease:
 				return a.cmd, told
 			case actAnswer:
-				told, _ = a.response.(*pb.FenceResponse)
+				told, _ = a.response.(*peerpb.FenceResponse)
 			}
 		}
 		at = at.Add(handoverWait)
@@ -144,7 +145,10 @@ func TestMachineDrainNobodyWaits(t *testing.T) {
 	s.serve()
 	s.do(
 		100*ms,
-		evFence{id: 1, req: &pb.FenceRequest{Group: "g", Epoch: 5, DrainMs: 5000, Reason: strings.Repeat("why ", 64)}},
+		evFence{
+			id:  1,
+			req: &peerpb.FenceRequest{Group: "g", Epoch: 5, DrainMs: 5000, Reason: strings.Repeat("why ", 64)},
+		},
 	)
 	s.do(110*ms, evFenceAbandoned{id: 1})
 	if got := s.do(300*ms, evDemoted{epoch: 5, call: s.m.fence.call}); got != "STANDBY 5, release 5" {
@@ -154,7 +158,10 @@ func TestMachineDrainNobodyWaits(t *testing.T) {
 	s.serve()
 	s.do(
 		100*ms,
-		evFence{id: 1, req: &pb.FenceRequest{Group: "g", Epoch: 5, DrainMs: 5000, Reason: strings.Repeat("why ", 64)}},
+		evFence{
+			id:  1,
+			req: &peerpb.FenceRequest{Group: "g", Epoch: 5, DrainMs: 5000, Reason: strings.Repeat("why ", 64)},
+		},
 	)
 	cmd, _ := releaseOf(t, s, at(300*ms))
 	if why := cmd.GetReason(); !strings.HasSuffix(why, election.NoHandover) || len(why) > hastate.MaxTextBytes {
@@ -168,7 +175,10 @@ func TestMachineDrainServerEnds(t *testing.T) {
 	s := newScript(t, false)
 	s.m.gated = true
 	s.serve()
-	s.do(100*ms, evFence{id: 1, req: &pb.FenceRequest{Group: "g", Epoch: 5, DrainMs: 5000, Reason: "operator: kernel"}})
+	s.do(
+		100*ms,
+		evFence{id: 1, req: &peerpb.FenceRequest{Group: "g", Epoch: 5, DrainMs: 5000, Reason: "operator: kernel"}},
+	)
 	s.expect(
 		200*ms,
 		evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Reason: "signal 9"}},
@@ -199,7 +209,7 @@ func TestCancelledIsBounded(t *testing.T) {
 
 // Who cannot cancel a switchover is told why.
 func TestMachineCannotCancel(t *testing.T) {
-	fence := evFence{id: 1, req: &pb.FenceRequest{Group: "g", Epoch: 5, DrainMs: 5000}}
+	fence := evFence{id: 1, req: &peerpb.FenceRequest{Group: "g", Epoch: 5, DrainMs: 5000}}
 	for _, c := range []struct {
 		name, want string
 		gated      bool
@@ -217,10 +227,10 @@ func TestMachineCannotCancel(t *testing.T) {
 			s.m.gated = c.gated
 			s.serve()
 			c.before(s)
-			var r *pb.CancelDrainResponse
+			var r *peerpb.CancelDrainResponse
 			for _, a := range s.m.step(at(120*ms), evCancelDrain{id: 2, epoch: 5}) {
 				if a, ok := a.(actAnswer); ok {
-					r, _ = a.response.(*pb.CancelDrainResponse)
+					r, _ = a.response.(*peerpb.CancelDrainResponse)
 				}
 			}
 			if r == nil || r.GetServes() || !strings.Contains(r.GetReason(), c.want) {

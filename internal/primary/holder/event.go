@@ -8,7 +8,8 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
-	"github.com/hastate/hastate/internal/health/condition"
+	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/status/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -51,12 +52,12 @@ type (
 	// evNominate is a leader's request for consent. A lease would count from the event's time.
 	evNominate struct {
 		id  uint64
-		req *pb.NominateRequest
+		req *peerpb.NominateRequest
 	}
 	// evFence is a leader's request to give up the lease.
 	evFence struct {
 		id  uint64
-		req *pb.FenceRequest
+		req *peerpb.FenceRequest
 	}
 	// evFenceAbandoned reports that the sender of an evFence has stopped waiting.
 	evFenceAbandoned struct{ id uint64 }
@@ -195,8 +196,8 @@ type (
 		cmd     *pb.Release
 		timeout time.Duration
 	}
-	// actAnswer answers a request: a *pb.NominateResponse, a *pb.FenceResponse, a
-	// *pb.CancelDrainResponse, or nil for a handoff.
+	// actAnswer answers a request: a *peerpb.NominateResponse, a *peerpb.FenceResponse, a
+	// *peerpb.CancelDrainResponse, or nil for a handoff.
 	actAnswer struct {
 		id       uint64
 		response any

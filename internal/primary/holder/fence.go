@@ -12,11 +12,12 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/health/tracker"
+	"github.com/hastate/hastate/internal/engine/preset"
+	"github.com/hastate/hastate/internal/engine/tracker"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -292,7 +293,7 @@ func (m *machine) markSilenced(now clock.Instant) {
 		failure = input.RecordText(m.fence.reason)
 	}
 	for _, id := range m.fence.waiters {
-		m.emit(actAnswer{id: id, response: &pb.FenceResponse{Fenced: true, Reason: failure}})
+		m.emit(actAnswer{id: id, response: &peerpb.FenceResponse{Fenced: true, Reason: failure}})
 	}
 	leaderWaits := len(m.fence.waiters) > 0
 	m.fence.waiters = nil
@@ -361,7 +362,7 @@ func (m *machine) toIdle() {
 // apply answers a Fence request, at once or when the instance is silent.
 func (e evFence) apply(m *machine, now clock.Instant) {
 	refuse := func(format string, args ...any) {
-		m.emit(actAnswer{id: e.id, response: &pb.FenceResponse{Reason: fmt.Sprintf(format, args...)}})
+		m.emit(actAnswer{id: e.id, response: &peerpb.FenceResponse{Reason: fmt.Sprintf(format, args...)}})
 	}
 	epoch := e.req.GetEpoch()
 	if epoch != 0 && epoch == m.pause.epoch {
@@ -371,7 +372,7 @@ func (e evFence) apply(m *machine, now clock.Instant) {
 	switch {
 	case epoch != 0 && epoch == m.silencedEpoch:
 		// The instance is silent already. Epoch 0 is never granted, and stands for none.
-		m.emit(actAnswer{id: e.id, response: &pb.FenceResponse{Fenced: true}})
+		m.emit(actAnswer{id: e.id, response: &peerpb.FenceResponse{Fenced: true}})
 	case epoch == 0 || epoch != m.lease.Epoch() || m.phase == phaseIdle:
 		refuse("this node does not hold epoch %d; its latest epoch is %d", epoch, m.lease.Epoch())
 	case len(m.fence.waiters) >= maxWaiters:
@@ -383,7 +384,7 @@ func (e evFence) apply(m *machine, now clock.Instant) {
 }
 
 // fenceOnRequest begins to end the lease as the leader asks, unless it is ending already.
-func (m *machine) fenceOnRequest(now clock.Instant, req *pb.FenceRequest) {
+func (m *machine) fenceOnRequest(now clock.Instant, req *peerpb.FenceRequest) {
 	reason := cmp.Or(req.GetReason(), "fenced by request of the leader")
 	drainLimit := time.Duration(req.GetDrainMs()) * time.Millisecond
 	switch {
@@ -404,7 +405,7 @@ func (m *machine) fenceOnRequest(now clock.Instant, req *pb.FenceRequest) {
 func (e evFenceAbandoned) apply(m *machine, _ clock.Instant) {
 	if i := slices.Index(m.fence.waiters, e.id); i >= 0 {
 		m.fence.waiters = slices.Delete(m.fence.waiters, i, i+1)
-		m.emit(actAnswer{id: e.id, response: &pb.FenceResponse{Reason: "the caller stopped waiting"}})
+		m.emit(actAnswer{id: e.id, response: &peerpb.FenceResponse{Reason: "the caller stopped waiting"}})
 	}
 }
 

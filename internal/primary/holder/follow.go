@@ -9,7 +9,6 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/base/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -46,7 +45,7 @@ func (l *loop) followState(ctx context.Context) {
 		if !l.send(ctx, l.readState()) {
 			return
 		}
-		if retry.SleepOrWake(ctx, timeralign.In(checkEvery), changed) != nil {
+		if retry.SleepOrWake(ctx, clock.InAligned(checkEvery), changed) != nil {
 			return
 		}
 	}

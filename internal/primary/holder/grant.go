@@ -10,6 +10,7 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/state/cause"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -20,11 +21,11 @@ func (e evNominate) apply(m *machine, now clock.Instant) {
 	if why == "" {
 		m.rememberConsent(now, e.req)
 	}
-	m.emit(actAnswer{id: e.id, response: &pb.NominateResponse{Consent: why == "", Reason: why}})
+	m.emit(actAnswer{id: e.id, response: &peerpb.NominateResponse{Consent: why == "", Reason: why}})
 }
 
 // refusal returns why this node refuses a nomination, or empty if it consents.
-func (m *machine) refusal(now clock.Instant, req *pb.NominateRequest) string {
+func (m *machine) refusal(now clock.Instant, req *peerpb.NominateRequest) string {
 	// The group's record has the newest epoch. This node's last lease may have a higher number, but
 	// only if it belongs to a deleted group of the same name.
 	newest := m.record.GetEpoch()
@@ -66,7 +67,7 @@ func (m *machine) refusal(now clock.Instant, req *pb.NominateRequest) string {
 }
 
 // rememberConsent keeps a consent until its grant arrives.
-func (m *machine) rememberConsent(leaseStart clock.Instant, req *pb.NominateRequest) {
+func (m *machine) rememberConsent(leaseStart clock.Instant, req *peerpb.NominateRequest) {
 	if m.consentIndex(req.GetNomination()) >= 0 {
 		// The nomination was repeated. The grant may rest on the first response, so the earlier
 		// clock reading stands.

@@ -11,8 +11,9 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/engine/preset"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -30,7 +31,7 @@ func TestMachinePromotion(t *testing.T) {
 		s.expect(30*ms, evDemoted{epoch: 2000, call: s.m.fence.call}, "release 2000 failed")
 		s.do(40*ms, evReleased{epoch: 2000, outcome: accepted})
 		req := func(force bool) evNominate {
-			return evNominate{req: &pb.NominateRequest{Nomination: 8, Epoch: 2000, Force: force}}
+			return evNominate{req: &peerpb.NominateRequest{Nomination: 8, Epoch: 2000, Force: force}}
 		}
 		s.expect(1000*ms, req(false), "consent=false")
 		s.expect(1019*ms, req(true), "consent=true")
@@ -187,7 +188,7 @@ func TestMachineGrants(t *testing.T) {
 		s := newScript(t, false)
 		s.expect(10*ms, s.grant(5, 7), "STANDBY 5, demote 5 ABORT")
 		s.expect(15*ms, nominate(7), "consent=false")
-		s.expect(20*ms, evFence{req: &pb.FenceRequest{Epoch: 5}}, "")
+		s.expect(20*ms, evFence{req: &peerpb.FenceRequest{Epoch: 5}}, "")
 		s.expect(30*ms, evDemoted{epoch: 5, call: s.m.fence.call}, "fenced=true, release 5")
 		s.expect(40*ms, evReleased{epoch: 5, outcome: accepted}, "")
 		s.expect(50*ms, nominate(7), "consent=true")
@@ -242,7 +243,7 @@ func TestMachineGrants(t *testing.T) {
 		}))
 		s.do(30*ms, evDemoted{epoch: 5, call: s.m.fence.call})
 		s.expect(40*ms, old, "")
-		s.expect(50*ms, evNominate{id: 1, req: &pb.NominateRequest{Group: "g", Nomination: 8}}, "consent=true")
+		s.expect(50*ms, evNominate{id: 1, req: &peerpb.NominateRequest{Group: "g", Nomination: 8}}, "consent=true")
 		s.expect(60*ms, s.grant(9, 8), "STANDBY 9, promote 9")
 	})
 	t.Run("the instance is down by then", func(t *testing.T) {
@@ -299,7 +300,7 @@ func TestMachineCleansUp(t *testing.T) {
 	})
 	t.Run("nothing was ever granted", func(t *testing.T) {
 		s := start(t, ready)
-		s.expect(10*ms, evNominate{req: &pb.NominateRequest{Nomination: 1}}, "consent=true")
+		s.expect(10*ms, evNominate{req: &peerpb.NominateRequest{Nomination: 1}}, "consent=true")
 	})
 	t.Run("a Promote comes back with success after a kill", func(t *testing.T) {
 		s := newScript(t, true)
@@ -357,45 +358,45 @@ func TestMachineConsent(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		status Status
-		req    *pb.NominateRequest
+		req    *peerpb.NominateRequest
 		want   bool
 	}{
-		{"ready", Status{State: pb.InstanceState_INSTANCE_STATE_READY}, &pb.NominateRequest{Nomination: 1}, true},
-		{"no number", Status{State: pb.InstanceState_INSTANCE_STATE_READY}, &pb.NominateRequest{}, false},
+		{"ready", Status{State: pb.InstanceState_INSTANCE_STATE_READY}, &peerpb.NominateRequest{Nomination: 1}, true},
+		{"no number", Status{State: pb.InstanceState_INSTANCE_STATE_READY}, &peerpb.NominateRequest{}, false},
 		{
 			"old leader",
 			Status{State: pb.InstanceState_INSTANCE_STATE_READY},
-			&pb.NominateRequest{Nomination: 1, Epoch: 2},
+			&peerpb.NominateRequest{Nomination: 1, Epoch: 2},
 			false,
 		},
 		{
 			"warm",
 			Status{State: pb.InstanceState_INSTANCE_STATE_WARM},
-			&pb.NominateRequest{Nomination: 1, Epoch: 3},
+			&peerpb.NominateRequest{Nomination: 1, Epoch: 3},
 			false,
 		},
 		{
 			"warm, to be prepared",
 			Status{State: pb.InstanceState_INSTANCE_STATE_WARM},
-			&pb.NominateRequest{Nomination: 1, Epoch: 3, Prepare: true},
+			&peerpb.NominateRequest{Nomination: 1, Epoch: 3, Prepare: true},
 			true,
 		},
 		{
 			"live, forced",
 			Status{State: pb.InstanceState_INSTANCE_STATE_LIVE},
-			&pb.NominateRequest{Nomination: 1, Epoch: 3, Force: true},
+			&peerpb.NominateRequest{Nomination: 1, Epoch: 3, Force: true},
 			true,
 		},
 		{
 			"loading, forced",
 			Status{State: pb.InstanceState_INSTANCE_STATE_LOADING},
-			&pb.NominateRequest{Nomination: 1, Epoch: 3, Force: true},
+			&peerpb.NominateRequest{Nomination: 1, Epoch: 3, Force: true},
 			false,
 		},
 		{
 			"failed",
 			Status{State: pb.InstanceState_INSTANCE_STATE_FAILED},
-			&pb.NominateRequest{Nomination: 1, Epoch: 3, Force: true},
+			&peerpb.NominateRequest{Nomination: 1, Epoch: 3, Force: true},
 			false,
 		},
 	} {
@@ -442,7 +443,7 @@ func TestRevokedReason(t *testing.T) {
 // lease. An instance that needs longer than the margin was never silenced.
 func TestMachineDemotesPatiently(t *testing.T) {
 	s := newScript(t, false)
-	s.do(5*ms, evNominate{id: 1, req: &pb.NominateRequest{Group: "g", Nomination: 9}})
+	s.do(5*ms, evNominate{id: 1, req: &peerpb.NominateRequest{Group: "g", Nomination: 9}})
 	s.do(10*ms, s.grant(2000, 9))
 	s.do(20*ms, evPromoted{epoch: 2000})
 	limits := func(d time.Duration, ev event) (all []time.Duration) {

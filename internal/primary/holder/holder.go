@@ -15,6 +15,7 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -123,14 +124,14 @@ func (h *Holder) watchSnapshot() (Snapshot, <-chan struct{}) {
 
 // Nominate asks for consent to a grant. If the request says to prepare, it first brings the
 // instance to READY if it can, which may take until ctx ends.
-func (h *Holder) Nominate(ctx context.Context, req *pb.NominateRequest) *pb.NominateResponse {
+func (h *Holder) Nominate(ctx context.Context, req *peerpb.NominateRequest) *peerpb.NominateResponse {
 	ctx, cancel := retry.DefaultTimeout(ctx, DefaultPromoteTimeout)
 	defer cancel()
 	if refusal := h.wakeFor(ctx, req); refusal != nil {
 		return refusal
 	}
 	if err := h.prepare(ctx, req); err != nil {
-		return &pb.NominateResponse{Reason: input.RecordText("prepare the instance: " + hastate.Reason(err))}
+		return &peerpb.NominateResponse{Reason: input.RecordText("prepare the instance: " + hastate.Reason(err))}
 	}
 
 	// An unclean instance is usually demoted in a moment, so wait for that and ask again.
@@ -138,9 +139,9 @@ func (h *Holder) Nominate(ctx context.Context, req *pb.NominateRequest) *pb.Nomi
 		id := h.ids.Add(1)
 		answer, err := h.sendAndWait(ctx, id, evNominate{id: id, req: req})
 		if err != nil {
-			return &pb.NominateResponse{Reason: hastate.Reason(err)}
+			return &peerpb.NominateResponse{Reason: hastate.Reason(err)}
 		}
-		resp := answer.(*pb.NominateResponse)
+		resp := answer.(*peerpb.NominateResponse)
 		if resp.GetReason() != reasonUnclean {
 			return resp
 		}
@@ -179,29 +180,29 @@ func (h *Holder) Granted(ctx context.Context, group *pb.Group) {
 }
 
 // Fence gives up the lease of an epoch, if it is held here. It returns when the instance is silent.
-func (h *Holder) Fence(ctx context.Context, req *pb.FenceRequest) *pb.FenceResponse {
+func (h *Holder) Fence(ctx context.Context, req *peerpb.FenceRequest) *peerpb.FenceResponse {
 	id := h.ids.Add(1)
 	answer, err := h.sendAndWait(ctx, id, evFence{id: id, req: req})
 	if err != nil {
 		// Take the request off the machine's list of waiters. This send needs no deadline, because
 		// the loop keeps reading until it exits.
 		h.send(context.WithoutCancel(ctx), evFenceAbandoned{id: id})
-		return &pb.FenceResponse{Reason: hastate.Reason(err)}
+		return &peerpb.FenceResponse{Reason: hastate.Reason(err)}
 	}
-	return answer.(*pb.FenceResponse)
+	return answer.(*peerpb.FenceResponse)
 }
 
 // CancelDrain cancels a drain that a Fence has begun, so that the instance keeps serving under its
 // epoch. That is possible only while the drain waits for the gate and the instance was told
 // nothing.
-func (h *Holder) CancelDrain(ctx context.Context, req *pb.CancelDrainRequest) *pb.CancelDrainResponse {
+func (h *Holder) CancelDrain(ctx context.Context, req *peerpb.CancelDrainRequest) *peerpb.CancelDrainResponse {
 	id := h.ids.Add(1)
 	drain := h.Draining() // read it now, because a canceled drain leaves no trace
 	answer, err := h.sendAndWait(ctx, id, evCancelDrain{id: id, epoch: req.GetEpoch()})
 	if err != nil {
-		return &pb.CancelDrainResponse{Reason: hastate.Reason(err)}
+		return &peerpb.CancelDrainResponse{Reason: hastate.Reason(err)}
 	}
-	resp := answer.(*pb.CancelDrainResponse)
+	resp := answer.(*peerpb.CancelDrainResponse)
 	if resp.GetServes() {
 		h.noteCancelled(drain, req.GetEpoch(), time.Now())
 	}

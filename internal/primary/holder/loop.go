@@ -12,9 +12,9 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/process/sharedlease"
+	"github.com/hastate/hastate/internal/primary/rollout"
+	"github.com/hastate/hastate/internal/reload"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/rollout"
 )
 
 const (
@@ -34,7 +34,7 @@ type loop struct {
 	machine *machine
 	report  reporter
 	// shared is nil unless the node's program can reload.
-	shared *sharedlease.Lease
+	shared *reload.Lease
 	// role is the role that was published last.
 	role Role
 	// toldLease is the last held lease that OnLease was told of.
@@ -62,7 +62,7 @@ func (h *Holder) Run(ctx context.Context) error {
 	callCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	h.ctx = callCtx
 	l := newLoop(h)
-	l.shared = sharedlease.FromContext(ctx).Of(h.cfg.Group)
+	l.shared = reload.LeasesFromContext(ctx).Of(h.cfg.Group)
 
 	// Reading the state may block. The loop may do so this once, because it holds no lease yet.
 	l.step(l.readState())

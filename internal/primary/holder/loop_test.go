@@ -15,6 +15,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/holder"
 	"github.com/hastate/hastate/internal/primary/holder/holdertest"
 	"github.com/hastate/hastate/internal/primary/holder/leaselog"
@@ -128,7 +129,7 @@ func (s *stand) grant(nomination uint64) uint64 {
 	g, _ := s.log.Group("g")
 	r := s.h.Nominate(
 		context.Background(),
-		&pb.NominateRequest{Group: "g", Nomination: nomination, Epoch: g.GetEpoch()},
+		&peerpb.NominateRequest{Group: "g", Nomination: nomination, Epoch: g.GetEpoch()},
 	)
 	if !r.GetConsent() {
 		s.tb.Fatalf("no consent: %s", r.GetReason())
@@ -200,7 +201,7 @@ func TestHolderServesAndRenews(t *testing.T) {
 	}
 	r := s.h.Nominate(
 		context.Background(),
-		&pb.NominateRequest{Group: "g", Nomination: 8, Epoch: epoch},
+		&peerpb.NominateRequest{Group: "g", Nomination: 8, Epoch: epoch},
 	)
 	if r.GetConsent() {
 		t.Fatal("a stopped holder consents")
@@ -278,7 +279,7 @@ func TestHolderFailedPromotion(t *testing.T) {
 	}
 	r := s.h.Nominate(
 		context.Background(),
-		&pb.NominateRequest{Group: "g", Nomination: 8, Epoch: epoch},
+		&peerpb.NominateRequest{Group: "g", Nomination: 8, Epoch: epoch},
 	)
 	if r.GetConsent() {
 		t.Fatal("it consents at once")
@@ -338,12 +339,15 @@ func TestHolderAfterAMove(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	wait.Until(t, patience, func() error { // it has seen the record, and made its own server a standby
-		if r := again.h.Nominate(ctx, &pb.NominateRequest{Group: "g", Nomination: 8, Epoch: epoch}); !r.GetConsent() {
+		if r := again.h.Nominate(
+			ctx,
+			&peerpb.NominateRequest{Group: "g", Nomination: 8, Epoch: epoch},
+		); !r.GetConsent() {
 			return errors.New(r.GetReason())
 		}
 		return nil
 	})
-	if r := again.h.Fence(ctx, &pb.FenceRequest{Group: "g", Epoch: epoch}); r.GetFenced() {
+	if r := again.h.Fence(ctx, &peerpb.FenceRequest{Group: "g", Epoch: epoch}); r.GetFenced() {
 		t.Error("it says that the server on the other host is silent")
 	}
 	if g, _ := s.log.Group("g"); g.GetPhase() != serving || g.GetEpoch() != epoch {
@@ -357,7 +361,7 @@ func TestHolderFence(t *testing.T) {
 	epoch := s.grant(7)
 	s.phase(serving)
 	ctx := context.Background()
-	if r := s.h.Fence(ctx, &pb.FenceRequest{Group: "g", Epoch: epoch + 1}); r.GetFenced() || r.GetReason() == "" {
+	if r := s.h.Fence(ctx, &peerpb.FenceRequest{Group: "g", Epoch: epoch + 1}); r.GetFenced() || r.GetReason() == "" {
 		t.Fatalf("another epoch: %v", r)
 	}
 	release := make(chan struct{})
@@ -369,8 +373,8 @@ func TestHolderFence(t *testing.T) {
 			return ctx.Err()
 		}
 	}, nil)
-	answer := make(chan *pb.FenceResponse, 1)
-	go func() { answer <- s.h.Fence(ctx, &pb.FenceRequest{Group: "g", Epoch: epoch, DrainMs: 60_000}) }()
+	answer := make(chan *peerpb.FenceResponse, 1)
+	go func() { answer <- s.h.Fence(ctx, &peerpb.FenceRequest{Group: "g", Epoch: epoch, DrainMs: 60_000}) }()
 	wait.Until(t, patience, func() error {
 		if r := s.h.Status().Role; r.Kind != holder.RoleDraining {
 			return fmt.Errorf("role %v", r)
@@ -415,11 +419,11 @@ func TestHolderPrepares(t *testing.T) {
 	})
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	if r := s.h.Nominate(ctx, &pb.NominateRequest{Group: "g", Nomination: 1}); r.GetConsent() {
+	if r := s.h.Nominate(ctx, &peerpb.NominateRequest{Group: "g", Nomination: 1}); r.GetConsent() {
 		t.Fatal("a WARM instance consents without being prepared")
 	}
 	s.server.On(nil, nil, func() error { return nil })
-	if r := s.h.Nominate(ctx, &pb.NominateRequest{Group: "g", Nomination: 2, Prepare: true}); !r.GetConsent() {
+	if r := s.h.Nominate(ctx, &peerpb.NominateRequest{Group: "g", Nomination: 2, Prepare: true}); !r.GetConsent() {
 		t.Fatalf("no consent: %s", r.GetReason())
 	}
 	if r := s.h.Canvass(ctx, nil); r.GetState() != pb.InstanceState_INSTANCE_STATE_READY || r.GetRunningMs() == 0 {

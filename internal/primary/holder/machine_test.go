@@ -13,9 +13,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/base/clock"
-	"github.com/hastate/hastate/internal/base/timeralign"
+	"github.com/hastate/hastate/internal/engine/preset"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -90,11 +90,11 @@ func describe(a action) string {
 		return text
 	case actAnswer:
 		switch r := a.response.(type) {
-		case *pb.NominateResponse:
+		case *peerpb.NominateResponse:
 			return fmt.Sprintf("consent=%t", r.GetConsent())
-		case *pb.FenceResponse:
+		case *peerpb.FenceResponse:
 			return fmt.Sprintf("fenced=%t", r.GetFenced())
-		case *pb.CancelDrainResponse:
+		case *peerpb.CancelDrainResponse:
 			return fmt.Sprintf("serves=%t", r.GetServes())
 		}
 		return "handed off"
@@ -129,13 +129,13 @@ func (s *script) grant(epoch, nomination uint64) evRecord {
 }
 
 func nominate(n uint64) evNominate {
-	return evNominate{id: n, req: &pb.NominateRequest{Group: "g", Nomination: n, Epoch: 1000}}
+	return evNominate{id: n, req: &peerpb.NominateRequest{Group: "g", Nomination: n, Epoch: 1000}}
 }
 
 // serve brings the machine to SERVING under epoch 5, with leaseStart at 0.
 func (s *script) serve() {
 	s.t.Helper()
-	s.expect(0, evNominate{id: 1, req: &pb.NominateRequest{Group: "g", Nomination: 7}}, "consent=true")
+	s.expect(0, evNominate{id: 1, req: &peerpb.NominateRequest{Group: "g", Nomination: 7}}, "consent=true")
 	s.expect(10*ms, s.grant(5, 7), "STANDBY 5, promote 5")
 	s.expect(20*ms, evPromoted{epoch: 5}, "PRIMARY 5, serve")
 	s.expect(30*ms, evServed{epoch: 5, outcome: accepted}, "")
@@ -352,7 +352,7 @@ func TestMachineReleaseTellsSinceWhen(t *testing.T) {
 
 func TestMachineFence(t *testing.T) {
 	ask := func(id, epoch uint64, drain uint32) evFence {
-		return evFence{id: id, req: &pb.FenceRequest{Group: "g", Epoch: epoch, DrainMs: drain}}
+		return evFence{id: id, req: &peerpb.FenceRequest{Group: "g", Epoch: epoch, DrainMs: drain}}
 	}
 	for _, c := range []struct {
 		name string
@@ -537,8 +537,8 @@ func TestFreshHold_LeavesTimeForAnElection(t *testing.T) {
 		for ttl := p.Lease * 3 / 4; ttl <= 2*p.Lease; ttl += p.Lease / 24 {
 			h := freshHold(p, ttl)
 			latest := h.renewEvery
-			if latest >= 2*timeralign.Step { // see pace
-				latest += timeralign.Step / 2
+			if latest >= 2*clock.AlignStep { // see pace
+				latest += clock.AlignStep / 2
 			}
 			if left := election.HolderTTL(ttl) - latest - h.margin; left < ttl/2 {
 				t.Errorf("%s with a lease of %v: %v are left", p.Name, ttl, left)

@@ -11,13 +11,13 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/health/condition"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/primary/rollout"
+	"github.com/hastate/hastate/internal/status/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/rollout"
 )
 
 const (
@@ -44,7 +44,7 @@ func (m *machine) promotionModel() *pb.ModelRef {
 // loadFailed returns the event for a load that has failed with err.
 func loadFailed(want *pb.ModelRef, err error) evLoadFailed {
 	event := evLoadFailed{digest: want.GetDigest(), why: hastate.Reason(err)}
-	if errors.Is(err, instance.ErrRestart) {
+	if errors.Is(err, adapter.ErrRestart) {
 		event.code = condition.NeedsRestart
 	}
 	return event
@@ -170,7 +170,7 @@ func (l *loop) keepModel(ctx context.Context) {
 		l.send(ctx, loadFailed(want, err))
 		// Report the failure to a rollout that waits for this load. If the server only needs a
 		// restart, let the rollout wait for that instead, until its step times out.
-		if !errors.Is(err, instance.ErrRestart) {
+		if !errors.Is(err, adapter.ErrRestart) {
 			if rolloutWaited := l.refuseModel(ctx, want, err); rolloutWaited {
 				continue
 			}
@@ -261,7 +261,7 @@ func (l *loop) switchModel(ctx context.Context, want *pb.ModelRef) error {
 	}
 	l.log.Info("loading a model", "model", want.GetDigest(), "version", want.GetVersion())
 	err := l.load(ctx, want, stillNeeded)
-	if errors.Is(err, instance.ErrRestart) {
+	if errors.Is(err, adapter.ErrRestart) {
 		l.awaitRestart(ctx, want, err, stillNeeded)
 	}
 	if err != nil {
@@ -287,9 +287,9 @@ func (l *loop) awaitRestart(ctx context.Context, want *pb.ModelRef, why error, s
 func loadTimeout(current *pb.Rollout, model *pb.ModelRef) time.Duration {
 	digest := model.GetDigest()
 	if digest != current.GetTarget().GetDigest() && digest != current.GetPrevious().GetDigest() {
-		return instance.DefaultLoadTimeout
+		return adapter.DefaultLoadTimeout
 	}
-	return max(instance.DefaultLoadTimeout, time.Duration(current.GetPlan().GetStepMs())*time.Millisecond)
+	return max(adapter.DefaultLoadTimeout, time.Duration(current.GetPlan().GetStepMs())*time.Millisecond)
 }
 
 // load has the instance load a model. It cancels the load and returns errLoadObsolete as soon as

@@ -13,7 +13,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/holder"
 	"github.com/hastate/hastate/internal/primary/holder/holdertest"
 	"github.com/hastate/hastate/internal/primary/holder/leaselog"
@@ -47,7 +48,7 @@ func TestModelIsLoadedOnce(t *testing.T) {
 		time.AfterFunc(100*time.Millisecond, func() { close(goOn) })
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 		defer cancel()
-		r := st.h.Nominate(ctx, &pb.NominateRequest{Group: "g", Nomination: 1, Epoch: g.GetEpoch(), Prepare: true})
+		r := st.h.Nominate(ctx, &peerpb.NominateRequest{Group: "g", Nomination: 1, Epoch: g.GetEpoch(), Prepare: true})
 		if !r.GetConsent() || loads.Load() != 1 {
 			t.Errorf("%d loads, then %v", loads.Load(), r)
 		}
@@ -76,10 +77,10 @@ func TestLoadOutlivesTheNomination(t *testing.T) {
 	})
 	st := newStand(t, slow(), l, s, nil)
 	st.ready()
-	nominate := func(number uint64, limit time.Duration) *pb.NominateResponse {
+	nominate := func(number uint64, limit time.Duration) *peerpb.NominateResponse {
 		ctx, cancel := context.WithTimeout(t.Context(), limit)
 		defer cancel()
-		return st.h.Nominate(ctx, &pb.NominateRequest{Group: "g", Nomination: number, Prepare: true})
+		return st.h.Nominate(ctx, &peerpb.NominateRequest{Group: "g", Nomination: number, Prepare: true})
 	}
 	for number := range uint64(2) {
 		if r := nominate(number+1, 50*time.Millisecond); r.GetConsent() {
@@ -108,9 +109,9 @@ func TestLoadEndsWithTheHolder(t *testing.T) {
 		st := newStand(t, slow(), nil, s, nil)
 		st.ready()
 		ctx, cancel := context.WithCancel(t.Context())
-		answered := make(chan *pb.NominateResponse, 1)
+		answered := make(chan *peerpb.NominateResponse, 1)
 		go func() {
-			answered <- st.h.Nominate(ctx, &pb.NominateRequest{Group: "g", Nomination: 1, Prepare: true})
+			answered <- st.h.Nominate(ctx, &peerpb.NominateRequest{Group: "g", Nomination: 1, Prepare: true})
 		}()
 		wait.Until(t, patience, func() error {
 			if !loading.Load() {
@@ -184,7 +185,7 @@ func TestNothingIsLoadedBeforeAGrant(t *testing.T) {
 	began := time.Now()
 	r := st.h.Nominate(
 		t.Context(),
-		&pb.NominateRequest{Group: "g", Nomination: 1, Epoch: g.GetEpoch()},
+		&peerpb.NominateRequest{Group: "g", Nomination: 1, Epoch: g.GetEpoch()},
 	)
 	if !r.GetConsent() {
 		t.Fatal(r)
@@ -223,7 +224,7 @@ func TestRolloutWaitsForARestart(t *testing.T) {
 	}
 	s.On(nil, nil, func() error {
 		if asked.Add(1) < 3 || !told() {
-			return fmt.Errorf("%w: with m:2", instance.ErrRestart)
+			return fmt.Errorf("%w: with m:2", adapter.ErrRestart)
 		}
 		return errors.New("out of memory")
 	})

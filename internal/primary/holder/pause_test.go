@@ -6,12 +6,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 func TestMachinePause(t *testing.T) {
 	const lapsed, ready = 2 * time.Second, pb.InstanceState_INSTANCE_STATE_READY
-	type nomination = *pb.NominateRequest
+	type nomination = *peerpb.NominateRequest
 	for name, meanwhile := range map[string]func(*script, nomination){
 		"nothing":              func(*script, nomination) {},
 		"an unseen primary":    func(_ *script, n nomination) { n.Epoch = 7 },
@@ -20,7 +21,7 @@ func TestMachinePause(t *testing.T) {
 			s.do(lapsed, s.record(func(g *pb.Group) { g.Revoked = true }))
 		},
 		"a fence": func(s *script, _ nomination) {
-			s.do(lapsed, evFence{req: &pb.FenceRequest{Epoch: 5}})
+			s.do(lapsed, evFence{req: &peerpb.FenceRequest{Epoch: 5}})
 		},
 		"another model": func(s *script, _ nomination) {
 			s.do(lapsed, evStatus{Status{State: ready, Model: &pb.ModelRef{Digest: "other"}}})
@@ -36,7 +37,7 @@ func TestMachinePause(t *testing.T) {
 			s.serve()
 			s.expect(lapsed, evTimer{}, "STANDBY 5, demote 5 ABORT")
 			s.do(lapsed, evDemoted{epoch: 5, call: s.m.fence.call})
-			req := &pb.NominateRequest{Nomination: 8, Epoch: 5, AfterLapse: true}
+			req := &peerpb.NominateRequest{Nomination: 8, Epoch: 5, AfterLapse: true}
 			meanwhile(s, req)
 			s.do(lapsed, evNominate{id: 2, req: req})
 			s.do(lapsed, s.grant(9, 8))
@@ -52,7 +53,7 @@ func TestMachinePause(t *testing.T) {
 func TestMachinePause_PutsOffTheDemotion(t *testing.T) {
 	const lapsed = 2 * time.Second
 	regrant := func(s *script, afterLapse bool) event {
-		s.do(lapsed, evNominate{id: 2, req: &pb.NominateRequest{Nomination: 8, Epoch: 5, AfterLapse: afterLapse}})
+		s.do(lapsed, evNominate{id: 2, req: &peerpb.NominateRequest{Nomination: 8, Epoch: 5, AfterLapse: afterLapse}})
 		return s.grant(9, 8)
 	}
 	for name, end := range map[string]func(*script){
@@ -70,7 +71,7 @@ func TestMachinePause_PutsOffTheDemotion(t *testing.T) {
 			s.do(lapsed, s.record(func(g *pb.Group) { g.Epoch, g.Holder = 7, "other" }))
 		},
 		"revocation": func(s *script) { s.do(lapsed, s.record(func(g *pb.Group) { g.Revoked = true })) },
-		"fence":      func(s *script) { s.do(lapsed, evFence{req: &pb.FenceRequest{Epoch: 5}}) },
+		"fence":      func(s *script) { s.do(lapsed, evFence{req: &peerpb.FenceRequest{Epoch: 5}}) },
 		"handoff":    func(s *script) { s.do(lapsed, evHandoff{id: 3}) },
 		"stop":       func(s *script) { s.do(lapsed, evStop{}) },
 		"timeout":    func(s *script) { s.do(lapsed+time.Minute, evTimer{}) },

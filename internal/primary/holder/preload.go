@@ -7,9 +7,9 @@ import (
 	"errors"
 	"time"
 
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/servers"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/engine/kinds"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -38,7 +38,7 @@ func (l *loop) keepPreloaded(ctx context.Context) {
 		case err == nil, errors.Is(err, errLoadObsolete), ctx.Err() != nil:
 			wait = firstLoadRetry
 			backoff.Reset()
-		case errors.Is(err, servers.ErrNotPulled):
+		case errors.Is(err, kinds.ErrNotPulled):
 			wait = pullCheck // no warning, because status reports it
 		default:
 			wait = backoff.Next()
@@ -58,7 +58,7 @@ func (l *loop) preload(ctx context.Context) error {
 	default:
 		return nil // a nomination is loading it
 	}
-	ctx, cancel := context.WithTimeout(ctx, instance.DefaultLoadTimeout)
+	ctx, cancel := context.WithTimeout(ctx, adapter.DefaultLoadTimeout)
 	defer cancel()
 	// A nil model stands for the server's configured one.
 	return l.load(ctx, nil, func(snap Snapshot) bool { return !snap.Stopping && snap.Wanted == nil })

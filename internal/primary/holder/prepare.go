@@ -8,14 +8,15 @@ import (
 	"fmt"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/internal/servers"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/engine/kinds"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // prepare brings the instance to READY with the group's wanted model, if the nomination asks for
 // that and the instance can be told to.
-func (h *Holder) prepare(ctx context.Context, req *pb.NominateRequest) error {
+func (h *Holder) prepare(ctx context.Context, req *peerpb.NominateRequest) error {
 	snap := h.Status()
 	if !req.GetPrepare() || !freeToLoad(snap) || !h.needsPreparation(snap) {
 		return nil // the machine decides about the instance as it is
@@ -66,13 +67,13 @@ func (h *Holder) makeReady() error {
 		return nil // the previous owner of the load slot has done it
 	}
 	want := h.wantedModel(snap)
-	ctx, cancel := context.WithTimeout(h.ctx, instance.DefaultLoadTimeout)
+	ctx, cancel := context.WithTimeout(h.ctx, adapter.DefaultLoadTimeout)
 	defer cancel()
 	err := h.load(ctx, want, func(latest Snapshot) bool {
 		return freeToLoad(latest) && h.wantedModel(latest).GetDigest() == want.GetDigest()
 	})
 	switch {
-	case errors.Is(err, servers.ErrNotPulled):
+	case errors.Is(err, kinds.ErrNotPulled):
 		return err // a promotion would fail, and count toward flap protection
 	case errors.Is(err, hastate.ErrPrecondition):
 		return nil // the server cannot be told to load, so Promote has to do it

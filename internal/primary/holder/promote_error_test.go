@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -27,7 +28,7 @@ func TestPromoteError_LastsUntilResolved(t *testing.T) {
 		f.fails(0, false)
 		why := f.m.refusal(
 			at(ms),
-			&pb.NominateRequest{Nomination: 9, Epoch: f.epoch},
+			&peerpb.NominateRequest{Nomination: 9, Epoch: f.epoch},
 		)
 		if !strings.HasSuffix(
 			why,

@@ -8,7 +8,6 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/clock"
-	"github.com/hastate/hastate/internal/base/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -39,10 +38,10 @@ func (m *machine) tickRenew(now clock.Instant) {
 // an append anyway, so that the renewal serves as that append. A short interval is kept exactly.
 func pace(interval time.Duration) time.Duration {
 	const early = 4 * time.Millisecond
-	if interval < 2*timeralign.Step {
+	if interval < 2*clock.AlignStep {
 		return interval
 	}
-	return timeralign.In(interval+early) - early
+	return clock.InAligned(interval+early) - early
 }
 
 // apply handles the result of a renewal. Only one that has committed extends the lease.

@@ -8,12 +8,12 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/health/condition"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/state/feature"
+	"github.com/hastate/hastate/internal/status/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -199,8 +199,8 @@ func (l *loop) instanceRecord() *pb.Instance {
 }
 
 // codeOf returns the code of a status. An embedder's Instance sets none, and marks a suspended
-// standby with instance.ReasonAsleep or instance.ReasonCold.
-func codeOf(status instance.Status) condition.Code {
+// standby with adapter.ReasonAsleep or adapter.ReasonCold.
+func codeOf(status adapter.Status) condition.Code {
 	if status.Code == condition.None && status.State == pb.InstanceState_INSTANCE_STATE_WARM {
 		return condition.FromText(status.State, status.Reason)
 	}

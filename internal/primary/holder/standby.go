@@ -10,12 +10,13 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/primary/rollout"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/rollout"
 )
 
 const (
@@ -76,7 +77,7 @@ func (h *Holder) Awake() bool {
 }
 
 // StandbyMode is the configured mode.
-func (h *Holder) StandbyMode() instance.Standby { return h.cfg.Standby }
+func (h *Holder) StandbyMode() adapter.Standby { return h.cfg.Standby }
 
 // mayProbe reports whether the instance is READY and is not being suspended.
 func (h *Holder) mayProbe() bool {
@@ -96,7 +97,7 @@ func (h *Holder) NoteWarmed() {
 
 // describeStandby adds the standby mode and the cache warmth to a canvass response, which already
 // has the instance's state after any probe.
-func (h *Holder) describeStandby(resp *pb.CanvassResponse, nodeStopping bool) {
+func (h *Holder) describeStandby(resp *peerpb.CanvassResponse, nodeStopping bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.warmedAt != 0 {
@@ -126,13 +127,13 @@ func (h *Holder) describeStandby(resp *pb.CanvassResponse, nodeStopping bool) {
 
 // wakeFor keeps the instance awake for a nomination, and wakes it if the leader asks for that. It
 // returns a refusal, or nil if the nomination can be decided as for a hot standby.
-func (h *Holder) wakeFor(ctx context.Context, req *pb.NominateRequest) *pb.NominateResponse {
+func (h *Holder) wakeFor(ctx context.Context, req *peerpb.NominateRequest) *peerpb.NominateResponse {
 	if !h.cfg.Standby.Suspends() {
 		return nil
 	}
 	wakeUp, why := h.reserve(req)
 	if why != "" {
-		return &pb.NominateResponse{Reason: why}
+		return &peerpb.NominateResponse{Reason: why}
 	}
 	if wakeUp == nil {
 		return nil
@@ -144,10 +145,10 @@ func (h *Holder) wakeFor(ctx context.Context, req *pb.NominateRequest) *pb.Nomin
 	select {
 	case <-wakeUp.done:
 	default:
-		return &pb.NominateResponse{Waking: true, Reason: "its model server is still waking or starting"}
+		return &peerpb.NominateResponse{Waking: true, Reason: "its model server is still waking or starting"}
 	}
 	if wakeUp.err != nil {
-		return &pb.NominateResponse{Reason: input.RecordText(hastate.Reason(wakeUp.err))}
+		return &peerpb.NominateResponse{Reason: input.RecordText(hastate.Reason(wakeUp.err))}
 	}
 	h.reserve(req) // restart the reservation now that the instance is awake
 	return nil
@@ -156,7 +157,7 @@ func (h *Holder) wakeFor(ctx context.Context, req *pb.NominateRequest) *pb.Nomin
 // reserve keeps the instance from being suspended while a nomination may lead to a grant, and
 // requests a wake-up if one is needed. It returns the wake-up to wait for, or a refusal. If it
 // returns neither, the machine decides about the instance as it is.
-func (h *Holder) reserve(req *pb.NominateRequest) (wakeUp *wake, refusal string) {
+func (h *Holder) reserve(req *peerpb.NominateRequest) (wakeUp *wake, refusal string) {
 	group, _ := h.cfg.State.Group(h.cfg.Group)
 	now := h.cfg.Clock.Now()
 	drainTimeout := time.Duration(group.GetPolicy().GetDrainMs()) * time.Millisecond
@@ -237,7 +238,7 @@ func (l *loop) keepStandby(ctx context.Context) {
 
 // resume wakes or starts the instance and waits until it is READY.
 func (l *loop) resume(ctx context.Context) error {
-	limited, cancel := context.WithTimeout(ctx, instance.DefaultLoadTimeout)
+	limited, cancel := context.WithTimeout(ctx, adapter.DefaultLoadTimeout)
 	defer cancel()
 	select {
 	case l.loadSlot <- struct{}{}:
@@ -259,7 +260,7 @@ func (l *loop) resume(ctx context.Context) error {
 		if !freeToLoad(snap) {
 			return false
 		}
-		return l.cfg.Standby == instance.StandbySleep || l.reserved(group) || l.standby.wake.trial
+		return l.cfg.Standby == adapter.StandbySleep || l.reserved(group) || l.standby.wake.trial
 	}
 	err := l.load(limited, l.wantedModel(l.Status()), stillNeeded)
 	if err == nil {
@@ -298,7 +299,7 @@ func (l *loop) suspend(ctx context.Context, notBefore clock.Instant) (bool, erro
 	}()
 
 	l.log.Info("suspending the standby", "mode", l.cfg.Standby)
-	limited, cancel := context.WithTimeout(ctx, instance.DefaultLoadTimeout)
+	limited, cancel := context.WithTimeout(ctx, adapter.DefaultLoadTimeout)
 	defer cancel()
 	if err := l.cfg.Suspender.Suspend(limited); err != nil {
 		return false, err
@@ -359,7 +360,7 @@ func (h *Holder) nominated(group *pb.Group, now clock.Instant) bool {
 // occupiesAccelerator reports whether suspending the instance would free anything. A crash loop is
 // left alone, so that status keeps showing it.
 func (h *Holder) occupiesAccelerator(status Status) bool {
-	if h.cfg.Standby == instance.StandbySleep {
+	if h.cfg.Standby == adapter.StandbySleep {
 		return status.State == pb.InstanceState_INSTANCE_STATE_READY
 	}
 	crashLoops := status.Gone && status.State == pb.InstanceState_INSTANCE_STATE_FAILED

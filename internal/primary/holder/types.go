@@ -6,8 +6,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -35,13 +35,13 @@ type Instance interface {
 // These types of package instance pass between a holder and its instance.
 type (
 	// Info is a server's description of itself.
-	Info = instance.Info
+	Info = adapter.Info
 	// Status is the state of an instance.
-	Status = instance.Status
+	Status = adapter.Status
 	// Promotion is the order to become the primary.
-	Promotion = instance.Promotion
+	Promotion = adapter.Promotion
 	// Demotion is the order to stop being the primary.
-	Demotion = instance.Demotion
+	Demotion = adapter.Demotion
 )
 
 // Requests are the client requests that the local gate has forwarded to the instance as the

@@ -11,6 +11,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/holder/leaselog"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -262,7 +263,7 @@ func (n *member) die() {
 
 // answer goes back to the leader that asked.
 func (n *member) answer(a actAnswer) {
-	if r, ok := a.response.(*pb.FenceResponse); ok && r.GetFenced() {
+	if r, ok := a.response.(*peerpb.FenceResponse); ok && r.GetFenced() {
 		n.silent = max(n.silent, n.m.silencedEpoch)
 	}
 	if reply := n.w.questions[a.id]; reply != nil {
@@ -377,9 +378,9 @@ func (w *world) mayGrant(n *member, g *pb.Group) bool {
 func (w *world) nominate(n *member, to int, g *pb.Group, propose func(number uint64) *pb.Command) {
 	w.seq++
 	number, term := w.seq, w.term
-	req := &pb.NominateRequest{Group: "g", Nomination: number, Epoch: g.GetEpoch()}
+	req := &peerpb.NominateRequest{Group: "g", Nomination: number, Epoch: g.GetEpoch()}
 	w.ask(to, func(id uint64) event { return evNominate{id: id, req: req} }, func(r any) {
-		if nr, ok := r.(*pb.NominateResponse); ok && nr.GetConsent() && w.leader == n.id && w.term == term {
+		if nr, ok := r.(*peerpb.NominateResponse); ok && nr.GetConsent() && w.leader == n.id && w.term == term {
 			w.append(propose(number), nil, nil)
 		}
 	})
@@ -421,9 +422,9 @@ func (w *world) switchover(to int, drain uint32) {
 	}
 	from := slices.IndexFunc(w.nodes, func(o *member) bool { return o.name() == g.GetHolder() })
 	w.ask(from, func(id uint64) event {
-		return evFence{id: id, req: &pb.FenceRequest{Group: "g", Epoch: g.GetEpoch(), DrainMs: drain}}
+		return evFence{id: id, req: &peerpb.FenceRequest{Group: "g", Epoch: g.GetEpoch(), DrainMs: drain}}
 	}, func(r any) {
-		if fr, ok := r.(*pb.FenceResponse); !ok || !fr.GetFenced() || w.leader != n.id {
+		if fr, ok := r.(*peerpb.FenceResponse); !ok || !fr.GetFenced() || w.leader != n.id {
 			return
 		}
 		w.nominate(n, to, g, func(number uint64) *pb.Command {

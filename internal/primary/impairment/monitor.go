@@ -17,9 +17,9 @@ import (
 
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/base/timeralign"
+	"github.com/hastate/hastate/internal/gate/traffic"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/holder"
-	"github.com/hastate/hastate/internal/primary/traffic"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -132,7 +132,7 @@ func (m *Monitor) suspicion(group string) string {
 }
 
 // Describe adds the findings to a canvass response. It does no I/O.
-func (m *Monitor) Describe(group string, r *pb.CanvassResponse) {
+func (m *Monitor) Describe(group string, r *peerpb.CanvassResponse) {
 	g, _ := m.Group(group)
 	f := m.examine(group, g.GetEpoch())
 	r.Impaired = f.why
@@ -168,7 +168,7 @@ func (m *Monitor) Run(ctx context.Context) error {
 	for group := range m.Holders {
 		watches[group] = &watch{}
 	}
-	for retry.Sleep(ctx, timeralign.In(checkInterval)) == nil {
+	for retry.Sleep(ctx, clock.InAligned(checkInterval)) == nil {
 		if m.Stale() == "" {
 			current = time.Now()
 		}
@@ -231,7 +231,7 @@ func (m *Monitor) check(ctx context.Context, group string, w *watch) {
 func (m *Monitor) runCanary(ctx context.Context, group string) {
 	began := time.Now()
 	limit := uint32(canaryTimeout / time.Millisecond)
-	r := m.Holders[group].Canvass(ctx, &pb.CanvassRequest{ProbeMs: limit, CanaryMs: limit})
+	r := m.Holders[group].Canvass(ctx, &peerpb.CanvassRequest{ProbeMs: limit, CanaryMs: limit})
 	if r.GetState() == pb.InstanceState_INSTANCE_STATE_DOWN && r.GetLoad() == 0 && time.Since(began) < canaryTimeout {
 		m.Traffic.Server(group).CanaryFailed()
 	}

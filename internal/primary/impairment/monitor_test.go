@@ -7,7 +7,8 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/hastate/hastate/internal/primary/traffic"
+	"github.com/hastate/hastate/internal/gate/traffic"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -27,7 +28,7 @@ func TestDescribe_StaleStandbyIsEligibleAsSoonAsItRecovers(t *testing.T) {
 		expect := func(want string) {
 			t.Helper()
 			synctest.Wait()
-			var r pb.CanvassResponse
+			var r peerpb.CanvassResponse
 			m.Describe("g", &r)
 			if r.GetImpaired() != want {
 				t.Errorf("got %q, want %q", r.GetImpaired(), want)

@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -34,7 +34,7 @@ type Process interface {
 type Config struct {
 	NodeID   string
 	Group    string
-	Instance instance.Instance
+	Instance adapter.Instance
 	Process  Process
 	// View returns what is known about the cluster. It must not block.
 	View func() View
@@ -65,7 +65,7 @@ const (
 // Controller carries out a spare's decisions. As an Instance, it reports the server's real status
 // only while the server takes requests.
 type Controller struct {
-	instance.Instance
+	adapter.Instance
 	cfg Config
 	// jobEnded wakes Run.
 	jobEnded chan struct{}
@@ -79,9 +79,9 @@ type Controller struct {
 	phase    phase
 
 	// status is the server's own latest status.
-	status instance.Status
+	status adapter.Status
 	// report is the callback of Watch, or nil.
-	report func(instance.Status)
+	report func(adapter.Status)
 	// published is the spare's status as others see it.
 	published *pb.Spare
 	// moves are the latest changes of its state, oldest first.

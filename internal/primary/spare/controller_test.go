@@ -13,9 +13,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/health/condition"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/status/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -23,7 +23,7 @@ const loadTime = 20 * sec
 
 // rig is a controller with an imitated server, in fake time. mu guards the fields after it.
 type rig struct {
-	instance.Instance
+	adapter.Instance
 	t          *testing.T
 	controller *Controller
 	stop       func()
@@ -69,7 +69,7 @@ func (r *rig) run(memory Memory) {
 	ctx, cancel := context.WithCancel(r.t.Context())
 	var running sync.WaitGroup
 	running.Go(func() { controller.Run(ctx) })
-	running.Go(func() { _ = controller.Watch(ctx, func(instance.Status) {}) })
+	running.Go(func() { _ = controller.Watch(ctx, func(adapter.Status) {}) })
 	r.controller = controller
 	r.stop = func() {
 		cancel()
@@ -124,9 +124,9 @@ func (r *rig) Load(ctx context.Context, _ *pb.ModelRef) error {
 	return errors.New("out of memory")
 }
 
-func (r *rig) Watch(ctx context.Context, report func(instance.Status)) error {
+func (r *rig) Watch(ctx context.Context, report func(adapter.Status)) error {
 	for retry.Sleep(ctx, tick) == nil {
-		status := instance.Status{State: pb.InstanceState_INSTANCE_STATE_READY}
+		status := adapter.Status{State: pb.InstanceState_INSTANCE_STATE_READY}
 		r.locked(func() {
 			status.Code = r.code
 			if r.readyAt.IsZero() {

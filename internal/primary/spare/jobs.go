@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -138,7 +138,7 @@ func (s *starts) noteFailure(err error) {
 // awaitReady waits until the server is ready. It loads the model, at most once, if the server is
 // stopped, asleep or without a model.
 func (c *Controller) awaitReady(ctx context.Context, model *pb.ModelRef) error {
-	ctx, cancel := context.WithTimeout(ctx, instance.DefaultLoadTimeout)
+	ctx, cancel := context.WithTimeout(ctx, adapter.DefaultLoadTimeout)
 	defer cancel()
 	loaded := false
 	for {
@@ -162,7 +162,7 @@ func (c *Controller) awaitReady(ctx context.Context, model *pb.ModelRef) error {
 			return nil
 		}
 		if err := retry.SleepOrWake(ctx, tick, c.statusArrived); err != nil {
-			return fmt.Errorf("the model server is not ready after %v: %s", instance.DefaultLoadTimeout, status.Reason)
+			return fmt.Errorf("the model server is not ready after %v: %s", adapter.DefaultLoadTimeout, status.Reason)
 		}
 	}
 }

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/health/condition"
-	"github.com/hastate/hastate/internal/health/usable"
+	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/status/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -47,7 +47,7 @@ type Observer struct {
 	// Answers reports whether a node is in contact with the cluster.
 	Answers func(node string) bool
 	// Canvass polls a node for the state of its instance.
-	Canvass func(ctx context.Context, node string, req *pb.CanvassRequest) (*pb.CanvassResponse, error)
+	Canvass func(ctx context.Context, node string, req *peerpb.CanvassRequest) (*peerpb.CanvassResponse, error)
 
 	// queuedAt is when requests last waited, in Unix nanoseconds.
 	queuedAt atomic.Int64
@@ -62,7 +62,7 @@ type Observer struct {
 // peer is what the polls of a node have shown about its instance.
 type peer struct {
 	// response is the latest, or nil if there has been none.
-	response *pb.CanvassResponse
+	response *peerpb.CanvassResponse
 	// polling is set while a poll is in flight.
 	polling bool
 	// polledAt is when the latest poll began.
@@ -79,7 +79,7 @@ func (p *peer) silent(now time.Time) bool {
 }
 
 // currentResponse returns the node's latest response, or nil if it is silent or has not responded.
-func (p *peer) currentResponse(now time.Time) *pb.CanvassResponse {
+func (p *peer) currentResponse(now time.Time) *peerpb.CanvassResponse {
 	if p.silent(now) {
 		return nil
 	}
@@ -162,7 +162,7 @@ func (o *Observer) needsAttention(record *pb.Instance) bool {
 	if isSpare(record) {
 		return StateOf(record) != StandingBy
 	}
-	return !usable.Serves(record.GetState(), condition.Of(record)) || !o.Answers(record.GetNodeId())
+	return !condition.Serves(record.GetState(), condition.Of(record)) || !o.Answers(record.GetNodeId())
 }
 
 // addToView adds what is known about one instance to a view. primary is Cluster.Primary. It needs
@@ -225,7 +225,7 @@ func (o *Observer) serverState(record *pb.Instance, polled *peer, primary string
 	unreachable := polled.silent(now) && !o.seenByCluster(server.Node, primary)
 	// The primary counts as up even while it reports no usable model.
 	isLivePrimary := state == pb.InstanceState_INSTANCE_STATE_LIVE && server.Node == primary
-	serves := usable.Serves(state, code) || isLivePrimary
+	serves := condition.Serves(state, code) || isLivePrimary
 	if serves && !unreachable {
 		polled.downSince = time.Time{}
 		return server
@@ -270,7 +270,7 @@ func (o *Observer) pollIfDue(
 	polls.Go(func() {
 		ctx, cancel := context.WithTimeout(ctx, pollTimeout)
 		defer cancel()
-		response, err := o.Canvass(ctx, record.GetNodeId(), &pb.CanvassRequest{Group: record.GetGroup()})
+		response, err := o.Canvass(ctx, record.GetNodeId(), &peerpb.CanvassRequest{Group: record.GetGroup()})
 
 		o.mu.Lock()
 		defer o.mu.Unlock()

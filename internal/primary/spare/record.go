@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/internal/health/condition"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/status/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -41,7 +41,7 @@ const DrainTime = 10 * time.Minute
 
 // Describe returns the reason of a spare's instance. Older nodes parse it.
 func Describe(spare *pb.Spare) string {
-	return instance.ReasonSpare + spare.GetGpus() + ": " + spare.GetState() + ": " + spare.GetReason()
+	return adapter.ReasonSpare + spare.GetGpus() + ": " + spare.GetState() + ": " + spare.GetReason()
 }
 
 // StateOf returns the state in the record of a spare, or "" for another instance.

@@ -10,8 +10,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -57,7 +57,7 @@ func (reserve Reserver) Release(ctx context.Context) {
 // is not reserved.
 func (reserve Reserver) Summon(ctx context.Context) error {
 	// Another group's spare may have to drain first.
-	ctx, cancel := context.WithTimeout(ctx, DrainTime+instance.DefaultLoadTimeout)
+	ctx, cancel := context.WithTimeout(ctx, DrainTime+adapter.DefaultLoadTimeout)
 	defer cancel()
 	err := reserve.awaitService(ctx)
 	if err != nil {

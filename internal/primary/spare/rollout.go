@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/internal/primary/rollout"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/rollout"
 )
 
 // Enlisted reports whether an active rollout has told a node to load the version that it moves to.

@@ -11,11 +11,11 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/health/usable"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/status/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -36,14 +36,14 @@ func (c *Controller) Moves() []*pb.SpareMove {
 	return slices.Clone(c.moves)
 }
 
-// Watch implements instance.Instance. Only one call may run at a time.
-func (c *Controller) Watch(ctx context.Context, report func(instance.Status)) error {
+// Watch implements adapter.Instance. Only one call may run at a time.
+func (c *Controller) Watch(ctx context.Context, report func(adapter.Status)) error {
 	defer func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.report = nil
 	}()
-	return c.Instance.Watch(ctx, func(status instance.Status) {
+	return c.Instance.Watch(ctx, func(status adapter.Status) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.status = status
@@ -54,7 +54,7 @@ func (c *Controller) Watch(ctx context.Context, report func(instance.Status)) er
 }
 
 // serverStatus returns the latest status of the server itself.
-func (c *Controller) serverStatus() instance.Status {
+func (c *Controller) serverStatus() adapter.Status {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.status
@@ -71,7 +71,7 @@ func (c *Controller) reportInstance() {
 		}
 	} else {
 		// Outside of service, the server appears as a sleeping standby, whatever it is doing.
-		status = instance.Status{
+		status = adapter.Status{
 			State:   pb.InstanceState_INSTANCE_STATE_WARM,
 			Role:    pb.Role_ROLE_STANDBY,
 			Epoch:   status.Epoch,
@@ -139,7 +139,7 @@ func (c *Controller) currentStatus() *pb.Spare {
 	}
 	// The group's next spare must not count on one whose server is stalled or wrong.
 	isReady := c.status.State == pb.InstanceState_INSTANCE_STATE_READY
-	if c.phase == serving && isReady && !usable.Serves(c.status.State, c.status.Code) {
+	if c.phase == serving && isReady && !condition.Serves(c.status.State, c.status.Code) {
 		status.Failure = cmp.Or(c.status.Reason, string(c.status.Code))
 	}
 	status.Gpus, status.Locks = c.cfg.Process.GPUs()

@@ -16,7 +16,6 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/security/auth"
-	"github.com/hastate/hastate/internal/security/expiry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -90,7 +89,7 @@ func (s sighting) proto() *pb.ClientCertificate {
 		Address:       address,
 		ExpiresUnixMs: until.UnixMilli(),
 		UnusedMs:      clock.Millis(time.Since(s.at)),
-		Expiring:      !s.at.Before(expiry.WarnAt(s.chain[0], until)),
+		Expiring:      !s.at.Before(auth.ExpiryWarning(s.chain[0], until)),
 		Rejected:      s.at.After(until),
 	}
 }

@@ -6,13 +6,13 @@ import (
 	"crypto/x509"
 	"time"
 
-	"github.com/hastate/hastate/internal/security/expiry"
+	"github.com/hastate/hastate/internal/security/auth"
 )
 
 // Expiring reports whether the certificate or its CA has expired, or deserves a warning.
 func (c *Certificate) Expiring(now time.Time) bool {
 	cred := c.now.Load()
-	return !now.Before(expiry.WarnAt(cred.pair.Leaf, cred.until))
+	return !now.Before(auth.ExpiryWarning(cred.pair.Leaf, cred.until))
 }
 
 // Warning says that the certificate expires, for as long as that is not among its Problems.
@@ -27,7 +27,7 @@ func (c *Certificate) Warning(now time.Time) string {
 // ExpiredChain returns the chain of a client's certificate that has expired, and would otherwise be
 // accepted. It returns nil for any other.
 func (r renewed) ExpiredChain(presented []*x509.Certificate) []*x509.Certificate {
-	if len(presented) == 0 || expiry.Check(presented[0]) == nil {
+	if len(presented) == 0 || auth.CheckExpiry(presented[0]) == nil {
 		return nil
 	}
 	opts := r.c.now.Load().clientOptions(presented)

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/base/timeralign"
 )
 
 // Reloader keeps certificates up to date with their files. It belongs to one goroutine.
@@ -37,7 +37,7 @@ const renewEvery = 2 * time.Second
 func (r *Reloader) Run(ctx context.Context) error {
 	for {
 		r.Warn(time.Now())
-		if retry.Sleep(ctx, timeralign.In(renewEvery)) != nil {
+		if retry.Sleep(ctx, clock.InAligned(renewEvery)) != nil {
 			return nil
 		}
 		r.Reload()

@@ -19,7 +19,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/fsm"
 	"github.com/hastate/hastate/internal/base/clock"
-	"github.com/hastate/hastate/internal/storage/diskerr"
+	"github.com/hastate/hastate/internal/base/fsutil"
 	"github.com/hastate/hastate/internal/storage/logstore"
 	"github.com/hastate/hastate/snapshot"
 )
@@ -57,7 +57,7 @@ type Dir struct {
 	State     *fsm.Machine
 	Snapshots *snapshot.Store
 	// Retry repeats the failed writes of Log and State, once it is enabled.
-	Retry *diskerr.Retrier
+	Retry *fsutil.Retrier
 	// HadState reports whether Open found a Raft log or a snapshot, and Found is where that log
 	// ended.
 	HadState bool
@@ -71,7 +71,7 @@ type Dir struct {
 
 // Open creates or locks the directory, opens its files and checks that they are consistent.
 func Open(cfg Config) (*Dir, error) {
-	d := &Dir{cfg: cfg, log: cfg.Logger, Retry: &diskerr.Retrier{Logger: cfg.Logger}}
+	d := &Dir{cfg: cfg, log: cfg.Logger, Retry: &fsutil.Retrier{Logger: cfg.Logger}}
 	if err := d.open(); err != nil {
 		return nil, errors.Join(err, d.Close())
 	}

@@ -9,7 +9,6 @@ import (
 
 	"github.com/hastate/hastate/fsm"
 	"github.com/hastate/hastate/internal/base/fsutil"
-	"github.com/hastate/hastate/internal/storage/diskerr"
 	"github.com/hastate/hastate/internal/storage/logstore"
 )
 
@@ -19,7 +18,7 @@ const probeFile, probeBytes = "probe", 1 << 20
 // such as an unknown command in the log, would recur after every Open.
 func FromDisk(err error) bool {
 	return errors.As(err, new(syscall.Errno)) ||
-		diskerr.FromHost(err) ||
+		fsutil.FromHost(err) ||
 		errors.Is(err, fsm.ErrDamaged) ||
 		errors.Is(err, logstore.ErrCorrupt)
 }

@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/base/timeralign"
 )
 
 const spaceInterval = 2 * time.Second
@@ -25,7 +25,7 @@ type SpaceMonitor struct {
 
 // Run polls until ctx ends.
 func (m *SpaceMonitor) Run(ctx context.Context) error {
-	for retry.Sleep(ctx, timeralign.In(spaceInterval)) == nil {
+	for retry.Sleep(ctx, clock.InAligned(spaceInterval)) == nil {
 		var disk unix.Statfs_t
 		if unix.Statfs(m.Path, &disk) == nil { // Dir.Problem reports a missing directory
 			m.problems.Store(lowSpace(m.Path, &disk))

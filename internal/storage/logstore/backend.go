@@ -9,7 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/storage/indexset"
+	"github.com/hastate/hastate/internal/storage/seglog"
 )
 
 // Kind is how a log is kept on disk.
@@ -35,7 +35,7 @@ type stableValue struct{ key, value []byte }
 // method returns, and any error of one is final. Reads may run beside everything.
 type backend interface {
 	// stored are the indexes that were there at open.
-	stored() indexset.Set
+	stored() seglog.IndexSet
 	// bytes is about what those entries take.
 	bytes() (int64, error)
 	// store puts entries; gaps and overwrites are allowed.

@@ -14,8 +14,8 @@ import (
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
-	"github.com/hastate/hastate/internal/storage/diskerr"
-	"github.com/hastate/hastate/internal/storage/indexset"
+	"github.com/hastate/hastate/internal/base/fsutil"
+	"github.com/hastate/hastate/internal/storage/seglog"
 )
 
 // deleteChunk is how many indexes one transaction of bbolt removes. Between two of
@@ -30,10 +30,10 @@ type bolt struct {
 	swap  sync.RWMutex
 	db    *raftboltdb.BoltStore
 	path  string
-	found indexset.Set
+	found seglog.IndexSet
 }
 
-func (b *bolt) stored() indexset.Set            { return b.found }
+func (b *bolt) stored() seglog.IndexSet         { return b.found }
 func (b *bolt) remove(first, last uint64) error { return b.db.DeleteRange(first, last) }
 func (b *bolt) chunk() uint64                   { return deleteChunk }
 func (b *bolt) close() error                    { return b.db.Close() }
@@ -44,7 +44,7 @@ func (b *bolt) close() error                    { return b.db.Close() }
 func (*bolt) attempt(transaction func() error) error {
 	err := transaction()
 	if errors.As(err, new(syscall.Errno)) && !errors.As(err, new(*fs.PathError)) {
-		return diskerr.Final(err)
+		return fsutil.Final(err)
 	}
 	return err
 }

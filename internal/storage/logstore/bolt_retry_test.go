@@ -10,7 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/hastate/hastate/internal/storage/diskerr"
+	"github.com/hastate/hastate/internal/base/fsutil"
 )
 
 func TestBolt_RetriesAWriteButNotASync(t *testing.T) {
@@ -22,7 +22,7 @@ func TestBolt_RetriesAWriteButNotASync(t *testing.T) {
 		"sync":  {syscall.ENOSPC, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			retrier := &diskerr.Retrier{Logger: slog.New(slog.DiscardHandler)}
+			retrier := &fsutil.Retrier{Logger: slog.New(slog.DiscardHandler)}
 			retrier.Enable(t.Context())
 			halted, attempts := false, 0
 			s := open(t, Options{Kind: Bolt, Retry: retrier, Halt: func(error) { halted = true }}).Store

@@ -22,8 +22,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/fsutil"
 	"github.com/hastate/hastate/internal/storage/boltfile"
-	"github.com/hastate/hastate/internal/storage/diskerr"
-	"github.com/hastate/hastate/internal/storage/indexset"
+	"github.com/hastate/hastate/internal/storage/seglog"
 )
 
 const (
@@ -45,7 +44,7 @@ type boltFileOpener struct {
 	path    string
 	file    *os.File
 	buckets []string
-	found   indexset.Set
+	found   seglog.IndexSet
 }
 
 func (o *boltFileOpener) open(path string, flag int, mode os.FileMode) (*os.File, error) {
@@ -116,7 +115,7 @@ func (o *boltFileOpener) visit(bucket, key []byte) error {
 	if n := len(o.found); n > 0 && o.found[n-1].Last+1 == index {
 		o.found[n-1].Last = index
 	} else {
-		o.found = append(o.found, indexset.Run{First: index, Last: index})
+		o.found = append(o.found, seglog.IndexRun{First: index, Last: index})
 	}
 	return nil
 }
@@ -138,7 +137,7 @@ func inUse(path string) error {
 // damaged says what to do about a file that cannot be trusted. Repairing it here
 // would lose acknowledged writes silently.
 func damaged(path string, err error) error {
-	if diskerr.FromHost(err) {
+	if fsutil.FromHost(err) {
 		return fmt.Errorf("cannot use the log %s: %w", path, err)
 	}
 	return fmt.Errorf(

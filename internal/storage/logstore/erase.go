@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 
 	"github.com/hastate/hastate/internal/base/fsutil"
-	"github.com/hastate/hastate/internal/storage/indexset"
+	"github.com/hastate/hastate/internal/storage/seglog"
 )
 
 // Erase removes from the log's files every byte of the entries that were stored before the call.
@@ -74,7 +74,7 @@ func (s *Store) rewriteBolt(b *bolt) error {
 	return old.Close()
 }
 
-func (b *bolt) copyTo(target *bolt, stored indexset.Set) error {
+func (b *bolt) copyTo(target *bolt, stored seglog.IndexSet) error {
 	if err := copyEntries(stored, b.read, target.store); err != nil {
 		return err
 	}

@@ -12,7 +12,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/fsutil"
-	"github.com/hastate/hastate/internal/storage/indexset"
+	"github.com/hastate/hastate/internal/storage/seglog"
 )
 
 const (
@@ -162,7 +162,7 @@ func copyLog(from, to Options) (err error) {
 }
 
 // copyEntries copies all entries, in batches.
-func copyEntries(stored indexset.Set, read func(uint64, *raft.Log) error, store func([]*raft.Log) error) error {
+func copyEntries(stored seglog.IndexSet, read func(uint64, *raft.Log) error, store func([]*raft.Log) error) error {
 	var (
 		batch []*raft.Log
 		bytes int64

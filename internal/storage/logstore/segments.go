@@ -10,7 +10,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/storage/indexset"
 	"github.com/hastate/hastate/internal/storage/seglog"
 )
 
@@ -37,7 +36,7 @@ func openSegments(opts Options, refuse func(error)) (backend, error) {
 	return &segments{log}, nil
 }
 
-func (s *segments) stored() indexset.Set                   { return s.log.Stored() }
+func (s *segments) stored() seglog.IndexSet                { return s.log.Stored() }
 func (s *segments) bytes() (int64, error)                  { return s.log.Bytes(), nil }
 func (s *segments) store(logs []*raft.Log) error           { return s.log.Store(logs) }
 func (s *segments) remove(first, last uint64) error        { return s.log.Delete(first, last) }

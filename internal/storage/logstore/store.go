@@ -17,9 +17,9 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/clock"
-	"github.com/hastate/hastate/internal/base/iolock"
-	"github.com/hastate/hastate/internal/storage/diskerr"
-	"github.com/hastate/hastate/internal/storage/indexset"
+	"github.com/hastate/hastate/internal/base/fsutil"
+	"github.com/hastate/hastate/internal/base/tasks"
+	"github.com/hastate/hastate/internal/storage/seglog"
 )
 
 // DefaultCacheBytes bounds the cache of the newest entries.
@@ -59,7 +59,7 @@ type Options struct {
 	// Fault is for tests; nil breaks nothing.
 	Fault Fault
 	// Retry repeats failed writes, which count as running meanwhile. It may be nil.
-	Retry *diskerr.Retrier
+	Retry *fsutil.Retrier
 	// Halt is called once, after the first write that failed for good or when the log is found
 	// damaged, on the goroutine that found it, which may be raft's main loop: it must not wait for
 	// raft. It is to cut the node off from its peers at once: raft panics when it cannot store a
@@ -74,7 +74,7 @@ type Store struct {
 	clock   clock.Clock
 	logger  *slog.Logger
 	fault   Fault
-	retry   *diskerr.Retrier
+	retry   *fsutil.Retrier
 	halt    func(error)
 	halted  sync.Once
 	running running
@@ -84,7 +84,7 @@ type Store struct {
 
 	// writing is held for the whole of a write, so that the order of the writes on
 	// disk is the order in which stored, times and tail change.
-	writing iolock.Mutex
+	writing tasks.IOMutex
 	// vote is the term of a vote that waits for its candidate. Guarded by writing.
 	vote []byte
 
@@ -93,7 +93,7 @@ type Store struct {
 
 	mu sync.RWMutex
 	// stored are the indexes on disk. Guarded by mu.
-	stored indexset.Set
+	stored seglog.IndexSet
 	// times knows when entries were stored. Guarded by mu.
 	times times
 	// tail caches the newest entries. Guarded by mu.

@@ -2,7 +2,7 @@
 
 package logstore
 
-import "github.com/hastate/hastate/internal/storage/indexset"
+import "github.com/hastate/hastate/internal/storage/seglog"
 
 // volumeStep is how exactly a volume knows where its bytes lie.
 const volumeStep = 1 << 20
@@ -33,7 +33,7 @@ func (v *volume) add(index uint64, size int64) {
 }
 
 // assume spreads the size of a log that was there over its entries.
-func (v *volume) assume(there indexset.Set, size int64) {
+func (v *volume) assume(there seglog.IndexSet, size int64) {
 	first := there.First()
 	count := there.Last() - there.First() + 1
 	if there.Count() == 0 {

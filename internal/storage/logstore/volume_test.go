@@ -5,7 +5,7 @@ package logstore
 import (
 	"testing"
 
-	"github.com/hastate/hastate/internal/storage/indexset"
+	"github.com/hastate/hastate/internal/storage/seglog"
 )
 
 func TestVolume(t *testing.T) {
@@ -42,7 +42,7 @@ func TestVolume_Assumed(t *testing.T) {
 	if v.bytes() != 0 {
 		t.Errorf("a log without entries has %d bytes", v.bytes())
 	}
-	v.assume(indexset.Set{{First: 1001, Last: 2000}}, 100*volumeStep)
+	v.assume(seglog.IndexSet{{First: 1001, Last: 2000}}, 100*volumeStep)
 	if got := v.below(25 * volumeStep); v.bytes() != 100*volumeStep || got < 1730 || got > 1750 {
 		t.Errorf("%d bytes, a quarter above %d", v.bytes(), got)
 	}

@@ -10,8 +10,6 @@ import (
 	"slices"
 
 	"github.com/hashicorp/raft"
-
-	"github.com/hastate/hastate/internal/storage/indexset"
 )
 
 // Store makes entries durable, all or none. One that the log has already takes the place
@@ -60,7 +58,7 @@ func (l *Log) Delete(first, last uint64) error {
 	if lo > hi {
 		return nil
 	}
-	err := l.append(func(f *frame) { putDelete(f, indexset.Run{First: lo, Last: hi}) },
+	err := l.append(func(f *frame) { putDelete(f, IndexRun{First: lo, Last: hi}) },
 		func(*segment, uint32, uint32) { l.contents.remove(lo, hi) })
 	if err == nil {
 		l.retire()

@@ -9,8 +9,6 @@ import (
 	"testing"
 
 	"github.com/hashicorp/raft"
-
-	"github.com/hastate/hastate/internal/storage/indexset"
 )
 
 // FuzzRecord: a record of any bytes is an error or is read whole, and what is read and
@@ -23,14 +21,14 @@ func FuzzRecord(f *testing.F) {
 		f.Add(unframe(nil, fr.buf)[lengthBytes:fr.n])
 	}
 	add(func(fr *frame) { putEntry(fr, randomEntry(rand.New(rand.NewPCG(1, 1)), 7)) })
-	add(func(fr *frame) { putDelete(fr, indexset.Run{First: 3, Last: 9}) })
+	add(func(fr *frame) { putDelete(fr, IndexRun{First: 3, Last: 9}) })
 	add(func(fr *frame) { putValue(fr, value{"CurrentTerm", []byte("12345678")}) })
 	add(func(fr *frame) {
 		putHeader(fr, header{
 			segment:  3,
 			capacity: 9,
 			before:   end{7, 2},
-			stored:   indexset.Set{{First: 1, Last: 2}, {First: 5, Last: 9}},
+			stored:   IndexSet{{First: 1, Last: 2}, {First: 5, Last: 9}},
 			values:   []value{{"a", []byte("b")}},
 		})
 	})
@@ -46,7 +44,7 @@ func FuzzRecord(f *testing.F) {
 			putHeader(&fr, r)
 		case *raft.Log:
 			putEntry(&fr, r)
-		case indexset.Run:
+		case IndexRun:
 			putDelete(&fr, r)
 		case value:
 			putValue(&fr, r)

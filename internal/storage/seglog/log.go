@@ -19,8 +19,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/hastate/hastate/internal/base/fsutil"
-	"github.com/hastate/hastate/internal/storage/diskerr"
-	"github.com/hastate/hastate/internal/storage/indexset"
 )
 
 const (
@@ -62,7 +60,7 @@ type Options struct {
 	// know. It must not wait for the log. The next Open reads everything, and refuses it.
 	Damaged func(error)
 	// Retry repeats failed appends, with the same bytes at the same position. It may be nil.
-	Retry  *diskerr.Retrier
+	Retry  *fsutil.Retrier
 	Logger *slog.Logger
 }
 
@@ -75,7 +73,7 @@ type Log struct {
 	keep   int // spares, at most, that are made of what is dead
 	logger *slog.Logger
 	lock   *os.File
-	retry  *diskerr.Retrier
+	retry  *fsutil.Retrier
 	// trial is set if the log is only read, for Recheck.
 	trial bool
 
@@ -262,7 +260,7 @@ func (l *Log) release() error {
 }
 
 // Stored returns the indexes that the log has.
-func (l *Log) Stored() indexset.Set {
+func (l *Log) Stored() IndexSet {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	return slices.Clone(l.contents.stored)

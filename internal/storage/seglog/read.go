@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/fsutil"
-	"github.com/hastate/hastate/internal/storage/diskerr"
 )
 
 const (
@@ -81,7 +80,7 @@ func (l *Log) read(atOnce int64) error {
 
 // asDamage makes the failure to open a segment an ErrDamaged, unless the host has caused it.
 func asDamage(err error) error {
-	if diskerr.FromHost(err) {
+	if fsutil.FromHost(err) {
 		return err
 	}
 	return fmt.Errorf("%w: %w", ErrDamaged, err)

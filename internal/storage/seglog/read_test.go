@@ -13,7 +13,6 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/hastate/hastate/internal/storage/indexset"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
@@ -116,8 +115,8 @@ func TestRead_CompactionBeforeTheCheck(t *testing.T) {
 
 // TestRead_ALostEntryIsDamage: raft takes an entry that is not found for one that was compacted.
 func TestRead_ALostEntryIsDamage(t *testing.T) {
-	first := newPaper(2).next(head(header{segment: 2, stored: indexset.Set{{First: 1, Last: 1}}})).next(ent(2, 10))
-	second := newPaper(3).next(head(header{segment: 3, before: first.end, stored: indexset.Set{{First: 1, Last: 2}}}))
+	first := newPaper(2).next(head(header{segment: 2, stored: IndexSet{{First: 1, Last: 1}}})).next(ent(2, 10))
+	second := newPaper(3).next(head(header{segment: 3, before: first.end, stored: IndexSet{{First: 1, Last: 2}}}))
 	dir := filepath.Join(t.TempDir(), "log")
 	lay(t, dir, map[string][]byte{fileName(2): first.bytes, fileName(3): second.bytes})
 	l := open(t, dir)
@@ -191,7 +190,7 @@ func TestRead_DamageIsFoundLater(t *testing.T) {
 // TestRead_AClosedLogIsNotDamaged: whoever reads a segment while the log is closed loses its file.
 func TestRead_AClosedLogIsNotDamaged(t *testing.T) {
 	first := newPaper(1).next(head(header{segment: 1})).next(ent(1, 10))
-	second := newPaper(2).next(head(header{segment: 2, before: first.end, stored: indexset.Set{{First: 1, Last: 1}}}))
+	second := newPaper(2).next(head(header{segment: 2, before: first.end, stored: IndexSet{{First: 1, Last: 1}}}))
 	dir := filepath.Join(t.TempDir(), "log")
 	lay(t, dir, map[string][]byte{fileName(1): first.bytes, fileName(2): second.bytes})
 	l := open(t, dir)

@@ -10,8 +10,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-
-	"github.com/hastate/hastate/internal/storage/indexset"
 )
 
 // formatVersion is that of the segments. Those of a newer one are refused.
@@ -56,7 +54,7 @@ type header struct {
 	// before is how far the segment before it goes; zero in the first one of all.
 	before end
 	// stored are the indexes that the log had when the segment was begun.
-	stored indexset.Set
+	stored IndexSet
 	values []value
 }
 
@@ -94,7 +92,7 @@ func decodeRecord(b []byte) (record any, length int, err error) {
 	case kindEntry:
 		record = decodeEntry(&c)
 	case kindDelete:
-		record = indexset.Run{First: c.uint64(), Last: c.uint64()}
+		record = IndexRun{First: c.uint64(), Last: c.uint64()}
 	case kindValue:
 		record = value{name: string(c.bytes()), data: c.bytes()}
 	default:
@@ -139,7 +137,7 @@ func decodeEntry(c *cursor) *raft.Log {
 	return l
 }
 
-func putDelete(f *frame, r indexset.Run) {
+func putDelete(f *frame, r IndexRun) {
 	b := binary.BigEndian.AppendUint64([]byte{kindDelete}, r.First)
 	f.put(binary.BigEndian.AppendUint64(b, r.Last))
 }
@@ -183,7 +181,7 @@ func decodeHeader(c *cursor) header {
 	}
 	h := header{segment: c.uint32(), capacity: c.uint32(), before: end{sectors: c.uint32(), appends: c.uint32()}}
 	for range c.count(maxRuns) {
-		r := indexset.Run{First: c.uint64(), Last: c.uint64()}
+		r := IndexRun{First: c.uint64(), Last: c.uint64()}
 		n := len(h.stored)
 		invalid := r.First == 0 || r.Last < r.First || r.Last == math.MaxUint64
 		touchesPrevious := n > 0 && r.First <= h.stored[n-1].Last+1

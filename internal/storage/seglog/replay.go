@@ -8,8 +8,6 @@ import (
 	"math"
 
 	"github.com/hashicorp/raft"
-
-	"github.com/hastate/hastate/internal/storage/indexset"
 )
 
 // location is where an entry lies.
@@ -30,7 +28,7 @@ type location struct {
 
 // contents are what the appends add up to.
 type contents struct {
-	stored indexset.Set
+	stored IndexSet
 	at     map[uint64]location
 	// values by name; their order in headers is that of the names.
 	values map[string][]byte
@@ -101,7 +99,7 @@ func (c *contents) replay(in *segment, a found) error {
 				term:     r.Term,
 				kind:     r.Type,
 			})
-		case indexset.Run:
+		case IndexRun:
 			c.remove(r.First, r.Last)
 		case value:
 			c.values[r.name] = append([]byte(nil), r.data...)
@@ -122,7 +120,7 @@ func (c *contents) begin(in *segment, h header) error {
 		h.values[i].data = append([]byte(nil), v.data...)
 		c.values[v.name] = h.values[i].data
 	}
-	c.stored = append(indexset.Set(nil), h.stored...)
+	c.stored = append(IndexSet(nil), h.stored...)
 	c.head = h
 	return nil
 }
@@ -148,7 +146,7 @@ func (c *contents) meets(held end, next header) error {
 	return nil
 }
 
-func equalSets(a, b indexset.Set) bool {
+func equalSets(a, b IndexSet) bool {
 	if len(a) != len(b) {
 		return false
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 	"golang.org/x/sys/unix"
 
-	"github.com/hastate/hastate/internal/storage/diskerr"
+	"github.com/hastate/hastate/internal/base/fsutil"
 )
 
 func TestAppend_WaitsForTheDisk(t *testing.T) {
@@ -25,7 +25,7 @@ func TestAppend_WaitsForTheDisk(t *testing.T) {
 		}
 		dir, rnd := filepath.Join(t.TempDir(), "log"), fixedSeed()
 		l := open(t, dir)
-		l.retry = &diskerr.Retrier{Logger: slog.New(slog.DiscardHandler)}
+		l.retry = &fsutil.Retrier{Logger: slog.New(slog.DiscardHandler)}
 		l.retry.Enable(t.Context())
 		must(l.Store([]*raft.Log{randomEntry(rnd, 1)}))
 		reopen := func(flag int) { // replaces the descriptors behind the log's back

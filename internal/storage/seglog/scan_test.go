@@ -11,8 +11,6 @@ import (
 	"testing"
 
 	"github.com/hashicorp/raft"
-
-	"github.com/hastate/hastate/internal/storage/indexset"
 )
 
 // paper is a segment's file that is written by hand.
@@ -46,7 +44,7 @@ func (p *paper) sector(n uint32) []byte { return sectorAt(p.bytes, n) }
 
 func head(h header) func(*frame) { return func(f *frame) { putHeader(f, h) } }
 func del(first, last uint64) func(*frame) {
-	return func(f *frame) { putDelete(f, indexset.Run{First: first, Last: last}) }
+	return func(f *frame) { putDelete(f, IndexRun{First: first, Last: last}) }
 }
 
 func val(name, data string) func(*frame) {
@@ -77,7 +75,7 @@ func TestScan_RefusesWhatNoCrashLeaves(t *testing.T) {
 		return header{
 			segment: p.segment + 1,
 			before:  p.end,
-			stored:  indexset.Set{{First: first, Last: last}},
+			stored:  IndexSet{{First: first, Last: last}},
 			values:  values,
 		}
 	}

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/hastate/hastate/internal/cluster/revision"
+	"github.com/hastate/hastate/internal/status/revision"
 )
 
 func TestFixture_StoredDrain(t *testing.T) {

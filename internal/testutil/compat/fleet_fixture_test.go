@@ -16,9 +16,9 @@ import (
 	"github.com/tidwall/gjson"
 	"go.yaml.in/yaml/v3"
 
-	"github.com/hastate/hastate/internal/cluster/provision"
-	"github.com/hastate/hastate/internal/cluster/revision"
+	"github.com/hastate/hastate/internal/fleet/provision"
 	"github.com/hastate/hastate/internal/security/pki"
+	"github.com/hastate/hastate/internal/status/revision"
 )
 
 func TestCompat_FleetKeys(t *testing.T) { Check(t, "fleet-keys", Fields[provision.File]("yaml", "")) }

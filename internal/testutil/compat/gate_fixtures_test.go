@@ -14,7 +14,7 @@ import (
 
 	"github.com/tidwall/gjson"
 
-	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/node"
 )
 
@@ -45,11 +45,11 @@ func testStoredResponses(t *testing.T, release string) {
 			gjson.GetBytes(body, "input.#.content").Raw)
 	}))
 	defer server.Close()
-	keys, err := gate.OpenAPIKeys(filepath.Join(dir, "keys"))
+	keys, err := proxy.OpenAPIKeys(filepath.Join(dir, "keys"))
 	must(t, err)
 	cfg := node.Config{DataDir: filepath.Join(dir, "data")}
 	cfg.Gate.Listen, cfg.Gate.APIKeys, cfg.Gate.StoreResponses = "127.0.0.1:0", keys, true
-	cfg.Gate.Fallback = &gate.Fallback{Targets: []string{server.URL}}
+	cfg.Gate.Fallback = &proxy.Fallback{Targets: []string{server.URL}}
 	withLeader(t, cfg, func(n *node.Node) {
 		call := func(method, path, key, body string, status int) string {
 			req, err := http.NewRequestWithContext(

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/cluster/provision"
+	"github.com/hastate/hastate/internal/fleet/provision"
 	"github.com/hastate/hastate/internal/security/pki"
 )
 

@@ -14,11 +14,11 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/gate"
-	"github.com/hastate/hastate/internal/cluster/provision"
-	"github.com/hastate/hastate/internal/cluster/revision"
-	"github.com/hastate/hastate/internal/security/clientkeys"
+	"github.com/hastate/hastate/internal/fleet/provision"
+	"github.com/hastate/hastate/internal/gate/apikeys"
+	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/security/pki"
+	"github.com/hastate/hastate/internal/status/revision"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -46,19 +46,19 @@ func testRemovedKeys(t *testing.T, release string) {
 	t.Helper()
 	dir := unpack(t, release, "removed-keys")
 	requireText(t, dir, "installed/client-keys", removedKey)
-	keys, err := gate.OpenAPIKeys(filepath.Join(dir, "installed", "client-keys"))
+	keys, err := proxy.OpenAPIKeys(filepath.Join(dir, "installed", "client-keys"))
 	must(t, err)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		_, _ = io.WriteString(w, "{}")
 	}))
 	t.Cleanup(server.Close)
-	fallback := &gate.Fallback{Targets: []string{server.URL}}
+	fallback := &proxy.Fallback{Targets: []string{server.URL}}
 	n := startNode(t, dir, func(cfg *node.Config) {
 		cfg.NodeID = "127.0.0.1"
 		cfg.FleetRevision = []byte(readFile(t, dir, "installed", revision.File))
 		cfg.Gate.Listen = "127.0.0.1:0"
 		cfg.Gate.APIKeys = keys
-		cfg.Gate.Routes = []gate.Route{
+		cfg.Gate.Routes = []proxy.Route{
 			{Model: "chat", Group: "chat", Fallback: fallback},
 			{Model: "code", Group: "code", Fallback: fallback},
 		}
@@ -112,20 +112,20 @@ func checkRecordedKeys(t *testing.T, address, dir string) {
 	defer func() { must(t, cluster.Close()) }()
 
 	current, earlier := plan.ClientKeys()
-	change, err := clientkeys.Compare(t.Context(), cluster, current, earlier)
+	change, err := apikeys.CompareKeys(t.Context(), cluster, current, earlier)
 	if err != nil || !change.Empty() {
 		t.Errorf("the record differs from the unchanged directory: %+v, %v", change, err)
 	}
 
-	delete(current, clientkeys.Hash(limitedKey))
-	change, err = clientkeys.Compare(t.Context(), cluster, current, nil)
+	delete(current, apikeys.Hash(limitedKey))
+	change, err = apikeys.CompareKeys(t.Context(), cluster, current, nil)
 	if err != nil || !slices.Equal(change.Removed, []string{"ci"}) {
 		t.Errorf("without the key of ci, the removed keys are %q: %v", change.Removed, err)
 	}
 
-	current[clientkeys.Hash(removedKey)] = "old"
-	_, err = clientkeys.Compare(t.Context(), cluster, current, nil)
-	if !errors.Is(err, clientkeys.ErrRemoved) {
-		t.Errorf("listing the removed key again: got %v, want %v", err, clientkeys.ErrRemoved)
+	current[apikeys.Hash(removedKey)] = "old"
+	_, err = apikeys.CompareKeys(t.Context(), cluster, current, nil)
+	if !errors.Is(err, apikeys.ErrRemoved) {
+		t.Errorf("listing the removed key again: got %v, want %v", err, apikeys.ErrRemoved)
 	}
 }

@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/cluster/provision"
-	"github.com/hastate/hastate/internal/cluster/revision"
+	"github.com/hastate/hastate/internal/fleet/provision"
 	"github.com/hastate/hastate/internal/security/pki"
+	"github.com/hastate/hastate/internal/status/revision"
 )
 
 // eachSpares runs a test on the fleet with spares of each release that has one.

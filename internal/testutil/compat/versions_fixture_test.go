@@ -9,9 +9,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/cluster/provision"
-	"github.com/hastate/hastate/internal/cluster/revision"
+	"github.com/hastate/hastate/internal/fleet/provision"
 	"github.com/hastate/hastate/internal/security/pki"
+	"github.com/hastate/hastate/internal/status/revision"
 )
 
 func TestFixture_StoredVersions(t *testing.T) {

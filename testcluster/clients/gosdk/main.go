@@ -22,7 +22,7 @@ import (
 	"github.com/openai/openai-go/v3/responses"
 )
 
-// testcluster/gguf.Scripted describes the prompt and the tool.
+// internal/testutil/gguf.Scripted describes the prompt and the tool.
 const model, prompt, tool, apiKey = "tiny:v1", "#explain.", "record", "test-key"
 
 var (

@@ -1,5 +1,5 @@
 {{- /* SPDX-License-Identifier: Apache-2.0 */ -}}
-{{- /* The updater replaces outdated pods, and its hook guards a scale-down and the claims: see internal/cluster/podupdate. */ -}}
+{{- /* The updater replaces outdated pods, and its hook guards a scale-down and the claims: see internal/fleet/podupdate. */ -}}
 {{- if include "hastate.hasUpdater" . }}
 {{- $name := include "hastate.name" . }}
 {{- $sets := list $name (printf "%s-witness" $name) }}

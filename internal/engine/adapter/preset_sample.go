@@ -1,0 +1,53 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package adapter
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/hastate/hastate/internal/engine/evidence"
+	"github.com/hastate/hastate/internal/engine/kinds"
+	"github.com/hastate/hastate/internal/engine/preset"
+)
+
+// sampler is a preset.Server whose model may generate text.
+type sampler interface {
+	Sample(ctx context.Context, model string) (evidence.Sample, error)
+}
+
+// maySample reports whether the server can be asked for a sample now. That needs a gate, which sees
+// the answers of the clients.
+func (w *watching) maySample() bool {
+	enabled := w.cfg.Work != nil && kinds.Of(w.cfg.Kind).OpenAI && len(w.models) > 0
+
+	// A server that may sleep without a sign of it would not survive a request. One with a fault has
+	// been restarted, and so is awake.
+	_, hidesSleep := w.server.(preset.Nudger)
+	return enabled && !w.sampling && (!hidesSleep || w.tracker.Served() || w.tracker.Decision().Suspicion.Wrong != "")
+}
+
+// sendSample asks the server for a sample if one is due.
+func (w *watching) sendSample(ctx context.Context) {
+	server, ok := w.server.(sampler)
+	if !ok || !w.tracker.WantsSample() || !w.maySample() || !w.lockForCanary() {
+		return
+	}
+
+	w.sampling = true
+	w.tracker.SampleSent(time.Now())
+	model := cmp.Or(w.cfg.Model, w.models[0].GetName())
+	w.wg.Go(func() {
+		// It may wait in the server's queue, as the requests of clients do.
+		call, cancel := context.WithTimeout(ctx, w.limits.Prefill)
+		defer cancel()
+		sample, err := server.Sample(call, model)
+		w.checks.RUnlock()
+
+		w.learn(ctx, func(now time.Time) {
+			w.sampling = false
+			w.tracker.SampleEnded(now, sample, err)
+		})
+	})
+}

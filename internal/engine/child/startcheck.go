@@ -1,0 +1,197 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package child
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/base/retry"
+)
+
+// This file runs the command that tells whether a model server could start again, such as
+// nvidia-smi after a driver upgrade. It only reports, and never touches the server.
+
+const (
+	// StartCheckTimeout is how long a check may take.
+	StartCheckTimeout = 30 * time.Second
+	// interval is the time between two checks, and failingInterval that after a failure.
+	interval, failingInterval = 5 * time.Minute, 30 * time.Second
+	// maxOutput is how much of the output is kept, and maxQuote how much of that is shown.
+	maxOutput, maxQuote = 4 << 10, 200
+)
+
+// firstProgram matches a script's first word after its plain assignments.
+var firstProgram = regexp.MustCompile(`^\s*(?:\w+=[\w./:,-]*\s+)*(?:exec\s+)?([\w./+-]+)(?:[\s;|&<>]|$)`)
+
+// StartCheck is the check of one server. A nil one always passes.
+type StartCheck struct {
+	command []string
+	// lockDir is locked by the command's processes. So no second one starts beside one that cannot
+	// be killed, even after a restart of the node.
+	lockDir string
+	timeout time.Duration
+	log     *slog.Logger
+
+	// turn has a token while this process runs the check.
+	turn chan struct{}
+	// due wakes Run.
+	due     chan struct{}
+	failure atomic.Pointer[string]
+}
+
+// NewStartCheck returns nil for an empty command. lockDir is a directory of this server alone.
+func NewStartCheck(command []string, lockDir string, log *slog.Logger) *StartCheck {
+	if len(command) == 0 {
+		return nil
+	}
+	return &StartCheck{
+		command: command, lockDir: lockDir, timeout: StartCheckTimeout, log: log,
+		turn: make(chan struct{}, 1), due: make(chan struct{}, 1),
+	}
+}
+
+// Failure says how the last check failed, or is empty.
+func (c *StartCheck) Failure() string {
+	if c == nil {
+		return ""
+	}
+	return *cmp.Or(c.failure.Load(), new(string))
+}
+
+// Soon makes Run check without waiting for its interval.
+func (c *StartCheck) Soon() {
+	if c != nil {
+		retry.Wake(c.due)
+	}
+}
+
+// Run checks regularly until ctx ends.
+func (c *StartCheck) Run(ctx context.Context) {
+	for c != nil && ctx.Err() == nil {
+		pause := interval
+		if c.Now(ctx) != "" {
+			pause = failingInterval
+		}
+		_ = retry.SleepOrWake(ctx, pause, c.due) // the loop sees the error
+	}
+}
+
+// Now runs the check, or waits for the one in progress, and returns Failure.
+func (c *StartCheck) Now(ctx context.Context) string {
+	if c == nil {
+		return ""
+	}
+	select {
+	case c.turn <- struct{}{}:
+		c.update(ctx)
+		<-c.turn
+	default:
+		c.turn <- struct{}{} // the timeout limits this wait
+		<-c.turn
+	}
+	return c.Failure()
+}
+
+func (c *StartCheck) update(ctx context.Context) {
+	failure := ""
+	if err := c.execute(ctx); err != nil {
+		failure = fmt.Sprintf("its check (%s) %v", c.name(), err)
+	}
+	if ctx.Err() != nil {
+		return // it was interrupted, which says nothing about the server
+	}
+	switch before := c.Failure(); {
+	case failure != "" && before == "":
+		c.log.Warn("the model server would not start again", "cause", failure)
+	case failure == "" && before != "":
+		c.log.Info("the model server's check passes again")
+	}
+	c.failure.Store(&failure)
+}
+
+// name returns the check's program, which for a shell's script is the first that it runs. It leaves
+// out variables and arguments, which may be secret.
+func (c *StartCheck) name() string {
+	program := c.command[0]
+	if len(c.command) > 2 && c.command[1] == "-c" && filepath.Base(program) == "sh" {
+		if match := firstProgram.FindStringSubmatch(c.command[2]); match != nil {
+			program = match[1]
+		}
+	}
+	return filepath.Base(program)
+}
+
+// execute returns within the timeout, even if the command cannot be killed.
+func (c *StartCheck) execute(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	lock, err := c.lock(ctx)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = lock.Close() }()
+
+	output := &head{}
+	cmd := exec.Command(c.command[0], c.command[1:]...) //nolint:gosec // it is the operator's
+	cmd.Stdout = output
+	cmd.Stderr = output
+	cmd.ExtraFiles = []*os.File{lock}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.WaitDelay = time.Second // for a daemon that it has started, and that keeps the output open
+	if err := cmd.Start(); err != nil {
+		return fmt.Errorf("cannot run: %w", err)
+	}
+	exited := make(chan error, 1)
+	go func() { exited <- cmd.Wait() }() // it ends with the command
+
+	select {
+	case err = <-exited:
+	case <-ctx.Done():
+		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
+		return fmt.Errorf("has not finished within %v", c.timeout)
+	}
+	_ = syscall.Flock(int(lock.Fd()), syscall.LOCK_UN) // such a daemon has inherited the lock too
+	if err == nil || errors.Is(err, exec.ErrWaitDelay) {
+		return nil
+	}
+	quote := input.Clean(strings.Join(strings.Fields(string(output.text)), " "), maxQuote)
+	return errors.New(strings.TrimSuffix(fmt.Sprintf("fails with %v: %s", err, quote), ": "))
+}
+
+// lock waits until no process of an earlier check is left.
+func (c *StartCheck) lock(ctx context.Context) (*os.File, error) {
+	dir, err := os.Open(c.lockDir)
+	if err != nil {
+		return nil, fmt.Errorf("cannot run: %w", err)
+	}
+	isFree := func() bool {
+		// A file system without locks is no reason to fail.
+		return !errors.Is(syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB), syscall.EWOULDBLOCK)
+	}
+	if retry.Poll(ctx, 100*time.Millisecond, isFree) != nil {
+		_ = dir.Close()
+		return nil, errors.New("hangs and cannot be killed, so the host may need a reboot")
+	}
+	return dir, nil
+}
+
+// head keeps the beginning of the output.
+type head struct{ text []byte }
+
+func (h *head) Write(p []byte) (int, error) {
+	h.text = append(h.text, p[:min(len(p), maxOutput-len(h.text))]...)
+	return len(p), nil
+}

@@ -1,0 +1,147 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package evidence has the facts about a model server that its gate, its health checks and its
+// parent process share. It decides nothing.
+//
+// [Work] goes from the gate to the health checks, and [Suspicion] comes back. A suspicion ejects a
+// server, which is cheap and is undone at once. Only the state FAILED or a long silence leads to a
+// restart.
+//
+// This package is a supported API: a preset.Server reports its [Engines], and a program with a
+// proxy of its own reports its [Work] in adapter.Config.
+package evidence
+
+import "time"
+
+// Work is what a node sees of the requests at its model server.
+type Work struct {
+	// Output grows with each part of a response that the model has produced.
+	Output uint64
+	// Responses grows with each response but a server error, whether or not it needed the model.
+	Responses uint64
+	// Requests counts the requests that the server has.
+	Requests int
+	// Busy is set while one of them, or a request that warms the cache, needs the model.
+	Busy bool
+	// Waiting counts those that need the model, and wait for its next output. An open stream of
+	// anything but tokens does not count, because it may be quiet for any time.
+	Waiting int
+	// LongestWait is the longest of their waits.
+	LongestWait time.Duration
+	// OtherWait is LongestWait without the oldest request whose response is not streamed, on which
+	// the server may be working.
+	OtherWait time.Duration
+	// WaitsForText is set if that request is for generated text, which needs the CPU all the time.
+	WaitsForText bool
+	// StreamPause is the longest wait of a stream that has had tokens, and has no tools, whose calls a
+	// server may hold back.
+	StreamPause time.Duration
+	// Jobs grows with each successful response on a path that is not known as inference. The server
+	// may go on working for such a request.
+	Jobs uint64
+	// Old counts the waiting requests that the server has had for 5 s, so that even gauges that lag must
+	// show them.
+	Old int
+	// Pooled is set if one of them is balanced. The health checks do not read it.
+	Pooled bool
+
+	// Unanswered is the age of the oldest request that has had no output, or 0. The server may be
+	// working on it, however silent it is. Movable requests do not count.
+	Unanswered time.Duration
+	// Movable is Unanswered for the requests that the next primary would take over.
+	Movable time.Duration
+	// MayTakeLong is never set by a gate, and the health checks do not read it.
+	MayTakeLong bool
+	// Avoided is set while the server is ejected for a stall. The health checks do not read it.
+	Avoided bool
+	// Stalled is the same as Avoided.
+	Stalled bool
+	// ShouldYield is set if requests wait under the server's lease, and another primary could take
+	// over without harm to them or to the server.
+	ShouldYield bool
+
+	// BadAnswers counts the server's latest answers that were all empty, one repeated token, a
+	// server error or a missing model. Good answers to requests from before the first wrong text are ignored.
+	BadAnswers int
+	// LastFailed is set if the latest answer had status 500.
+	LastFailed bool
+	// GoodAnswers grows with each answer of generated text that no broken server would give.
+	GoodAnswers uint64
+	// TokenTime is the time per token of its latest answers, or 0.
+	TokenTime time.Duration
+	// Abandoned is never set by a gate, and the health checks do not read it.
+	Abandoned uint64
+
+	// CPU says whether the server's processes compute.
+	CPU CPU
+	// Replaceable reports whether another server of the group could take its requests. If it is
+	// nil, that is unknown.
+	Replaceable Condition
+}
+
+// HasReplacement reports whether another server of the group could take the requests.
+func (w Work) HasReplacement() bool { return w.Replaceable != nil && w.Replaceable.Holds() }
+
+// Condition is a fact that is evaluated only when it is needed. It is not a function, because the
+// types that contain it must stay comparable.
+type Condition interface{ Holds() bool }
+
+// ConditionFunc makes a function a Condition.
+type ConditionFunc func() bool
+
+// Holds implements Condition.
+func (f ConditionFunc) Holds() bool { return f() }
+
+// CPU is what is known about the processor time that a server uses while a request waits.
+type CPU int
+
+const (
+	// CPUUnknown is the value for a server in a container, and for one that the node has not
+	// started.
+	CPUUnknown CPU = iota
+	// CPUIdle means that it uses no more than health checks explain.
+	CPUIdle
+	// CPUBusy means that it uses more.
+	CPUBusy
+)
+
+// Suspicion is what the health checks hold against a server that is still READY, and what limits
+// their view of it.
+type Suspicion struct {
+	// Stuck is how long the server, or one of its engines, has made no progress. It is 0 unless the
+	// server is ejected for that.
+	Stuck time.Duration
+	// MayBeWorking is set if that may only be a long request or a job.
+	MayBeWorking bool
+	// Engine names the engine that stands still, or is empty.
+	Engine string
+	// PartlyIdle is set if one of its engines has no requests while another has a queue. That
+	// queue then does not show that the server is full.
+	PartlyIdle bool
+	// Unresponsive is how long it has certainly responded to nothing, not even to health checks. It
+	// is 0 for the first moments.
+	Unresponsive time.Duration
+	// HasCanary is set if canaries can show that it works.
+	HasCanary bool
+	// Canaries counts those that have passed.
+	Canaries uint64
+	// Slowed is set if Wrong is only about its speed.
+	Slowed bool
+	// TokenTime is never set by the health checks, and a gate does not read it.
+	TokenTime time.Duration
+	// ShouldYield is set if the server is Stuck, and should give up the role of primary.
+	ShouldYield bool
+	// Wrong says what is wrong with its answers. It is empty unless the server is ejected for that.
+	Wrong string
+}
+
+// Engines are the counters of each engine of a server that has several, as with data parallelism.
+type Engines map[string]Engine
+
+// Engine is the counters of one engine. The fields are those of preset.Progress.
+type Engine struct {
+	Steps   uint64
+	Reading uint64
+	// Requests counts the running and the queued requests, without the parked ones.
+	Requests uint32
+}

@@ -1,0 +1,261 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package tracker
+
+import (
+	"testing"
+	"time"
+
+	"github.com/hastate/hastate/internal/engine/evidence"
+	"github.com/hastate/hastate/internal/engine/preset"
+	"github.com/hastate/hastate/internal/status/condition"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+const second = time.Second
+
+func TestStall_EjectsQuicklyAndRestartsLate(t *testing.T) {
+	w := counting(t)
+	w.stays(ok, time.Minute, w.streams)
+	w.result = errHangs
+	w.becomes(ejected, 5*second, 6*second, w.pauses)
+	w.wantCause(condition.Stalled, ReasonStalled)
+
+	w.leaves() // its requests have moved
+	w.becomes(restarted, 290*second, 310*second, nil)
+}
+
+func TestStall_WithoutAGate(t *testing.T) {
+	w := counting(t)
+	w.reading.Running = 1 // a hung engine does not count the canary
+	w.run(time.Minute, func() { w.reading.Steps++ })
+	w.result = errHangs
+	w.becomes(ejected, 5*second, 6*second, nil)
+}
+
+func TestStall_ACompileIsNotKilled(t *testing.T) {
+	w := counting(t)
+	w.run(time.Minute, w.streams)
+	w.result = errHangs
+	w.becomes(ejected, 0, 6*second, w.pauses)
+	w.stays(ejected, 280*second, w.pauses)
+	w.result = nil
+	w.stays(ok, time.Minute, w.streams)
+}
+
+func TestStall_AServerThatRecoversGetsMoreTime(t *testing.T) {
+	w := counting(t)
+	stalls := func() {
+		w.run(second, w.streams)
+		w.result = errHangs
+	}
+	stalls()
+	w.run(20*second, w.pauses)
+	stalls()
+	w.stays(ok, 30*second, w.pauses)
+
+	w.result = nil
+	w.run(patienceTime+second, w.streams)
+	stalls()
+	w.becomes(ejected, 5*second, 6*second, w.pauses)
+}
+
+func TestStall_TheUsersLimitsWin(t *testing.T) {
+	limits := Defaults
+	limits.Decode = 12 * second
+	limits.Prefill = 40 * second
+
+	w := newWorld(t, Config{Limits: limits})
+	w.reading.Turnover = 1
+	w.run(time.Minute, func() {
+		w.streams()
+		w.reading.Reading++ // vLLM's cache grows with each step
+	})
+	w.result = errHangs
+	w.becomes(restarted, 12*second, 15*second, w.pauses)
+	w.wantCause(condition.Stalled, "no progress for 12s")
+	w.reading.Steps++ // a canary's, which reaches no client
+	w.reading.Turnover++
+	w.stays(restarted, interval, w.pauses)
+	w.wantCause(condition.Stalled, "no progress for 12s")
+
+	w = newWorld(t, Config{Limits: limits})
+	w.run(time.Minute, nil)
+	w.result = errHangs
+	w.becomes(restarted, 40*second, 42*second, w.waits)
+	w.wantCause(condition.StalledInPrompt, "no progress for 40s")
+}
+
+func TestStall_OneSilentRequestIsNoEvidence(t *testing.T) {
+	t.Run("the engine makes steps", func(t *testing.T) {
+		w := counting(t)
+		w.run(second, w.streams)
+		w.stays(ok, 2*WorkTime, func() {
+			w.pauses()
+			w.reading.Steps++
+		})
+	})
+	t.Run("it passes canaries", func(t *testing.T) {
+		w := counting(t)
+		w.reading.Queued = 1
+		w.stays(ok, 2*WorkTime, w.waits)
+	})
+	t.Run("a tool call is held back", func(t *testing.T) {
+		w := chatting(t)
+		w.run(second, w.streams)
+		w.stays(ok, WorkTime, w.isHeldBack)
+	})
+	t.Run("a stream of events is open", func(t *testing.T) {
+		w := opaque(t)
+		w.seen.Requests = 1
+		w.seen.Busy = true
+		w.seen.CPU = evidence.CPUIdle
+		w.stays(ok, time.Hour, nil)
+	})
+}
+
+func TestStall_WithoutCounters(t *testing.T) {
+	t.Run("a stream pauses", func(t *testing.T) {
+		w := opaque(t)
+		w.run(second, w.streams)
+		w.becomes(ejected, 5*second, 6*second, w.pauses)
+	})
+	t.Run("one request takes long", func(t *testing.T) {
+		w := opaque(t)
+		w.stays(ok, 2*WorkTime-second, w.waits)
+		w.becomes(restarted, 0, 2*second, w.waits)
+	})
+	t.Run("others wait behind it", func(t *testing.T) {
+		w := opaque(t)
+		w.becomes(ejected, 10*second, 11*second, func() {
+			w.waits()
+			w.seen.OtherWait += interval
+		})
+		if !w.Decision().Suspicion.MayBeWorking {
+			t.Error("the oldest request would be run a second time")
+		}
+	})
+	t.Run("text is not generated without the CPU", func(t *testing.T) {
+		w := chatting(t)
+		w.seen.CPU = evidence.CPUIdle
+		w.seen.WaitsForText = true
+		w.result = errHangs
+		w.becomes(ejected, 5*second, 6*second, w.waits)
+		if w.Decision().Suspicion.MayBeWorking {
+			t.Error("the request would stay")
+		}
+	})
+	t.Run("it gets another chance if no canary can test it", func(t *testing.T) {
+		w := opaque(t)
+		w.run(second, w.streams)
+		w.run(6*second, w.pauses)
+		w.leaves()
+		w.becomes(ok, readmitAfter, readmitAfter+second, nil)
+	})
+}
+
+func TestStall_AJobIsNotKilled(t *testing.T) {
+	w := opaque(t)
+	w.seen.Jobs++
+	w.run(interval, nil)
+	w.fallsSilent()
+	w.stays(ok, WorkTime-second, nil)
+	w.becomes(isDown, 0, 2*second, nil)
+}
+
+func TestStall_AnIdleServerIsRestartedSoon(t *testing.T) {
+	w := counting(t)
+	w.result = errHangs
+	w.becomes(ejected, 0, 21*second, nil)
+	w.becomes(restarted, 15*second, 25*second, nil)
+	w.wantCause(condition.Stalled, "no other requests visible")
+}
+
+func TestStall_TheFirstRequestMayCompile(t *testing.T) {
+	w := newWorld(t, Config{Limits: Defaults})
+	w.result = errHangs
+	w.stays(ok, WorkTime, nil)
+	if got := w.Decision(); got.State != pb.InstanceState_INSTANCE_STATE_LOADING || got.Code != condition.WarmingUp {
+		t.Errorf("it is %v (%s)", got.State, got.Reason)
+	}
+	w.becomes(restarted, 0, 20*second, nil)
+}
+
+// SGLang's scheduler goes on if its detokenizer hangs.
+func TestStall_StepsWhoseOutputIsLost(t *testing.T) {
+	w := counting(t)
+	w.run(second, w.streams)
+	w.result = errHangs
+	w.becomes(ejected, 5*second, 21*second, func() {
+		w.pauses()
+		w.reading.Steps++
+	})
+	w.stays(ok, second, w.streams)
+}
+
+func TestStall_TimeCountsOnlyWhileTheNodeRuns(t *testing.T) {
+	w := counting(t)
+	w.run(second, w.streams)
+	w.result = errHangs
+	w.at = w.at.Add(time.Hour)
+	w.seen.LongestWait = time.Hour
+	w.stays(ok, 3*second, w.pauses)
+}
+
+func TestStall_EnginesAreJudgedApart(t *testing.T) {
+	for name, c := range map[string]struct {
+		// shown is how many requests the second engine shows, and old how many the gate has.
+		shown uint32
+		old   int
+		want  outcome
+	}{
+		"it hangs with requests":     {2, 3, restarted},
+		"it hangs in its first step": {0, 2, restarted},
+		"it is idle":                 {0, 1, ok},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := counting(t)
+			firstEngineWorks := func() {
+				w.streams()
+				w.seen.Old = c.old
+				w.reading.Running += c.shown
+				w.reading.Engines = &evidence.Engines{
+					"0": {Steps: w.reading.Steps, Requests: 1},
+					"1": {Requests: c.shown},
+				}
+			}
+			if c.want == ok {
+				w.stays(ok, 2*WorkTime, firstEngineWorks)
+				return
+			}
+			w.result = errHangs
+			w.becomes(ejected, 5*second, 6*second, firstEngineWorks)
+			w.wantCause(condition.Stalled, "engine 1")
+			w.becomes(restarted, 290*second, WorkTime, firstEngineWorks)
+		})
+	}
+}
+
+func TestStall_AQueueBesideAnIdleEngine(t *testing.T) {
+	for other, want := range map[uint32]bool{0: true, 1: false} {
+		w := counting(t)
+		w.run(second, func() {
+			steps := w.reading.Steps + 1
+			w.reading = preset.Progress{Steps: steps, Running: 1 + other, Queued: 2}
+			w.reading.Engines = &evidence.Engines{"0": {Steps: steps, Requests: 3}, "1": {Requests: other}}
+		})
+		if got := w.Decision().Suspicion.PartlyIdle; got != want {
+			t.Errorf("with %d requests at the second engine, PartlyIdle is %v", other, got)
+		}
+	}
+}
+
+// Requests that wait for their client, such as for more audio, are no evidence.
+func TestStall_ParkedRequests(t *testing.T) {
+	w := counting(t)
+	w.result = preset.ErrUnsupported
+	w.reading = preset.Progress{Queued: 1, Parked: 1}
+	w.stays(ok, WorkTime+time.Minute, nil)
+	w.reading.Queued = 2
+	w.becomes(ejected, 5*second, 6*second, nil)
+}

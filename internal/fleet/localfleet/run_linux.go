@@ -1,0 +1,169 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package localfleet
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/hastate/hastate/internal/base/proc"
+	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/fleet/provision"
+)
+
+const (
+	// logDir is in the plan's directory, and has a log for each process.
+	logDir = "logs"
+	// restartDelay is how long a killed node stays down, which leaves time to watch the failover.
+	restartDelay = 5 * time.Second
+	stopTimeout  = 30 * time.Second
+)
+
+// fleet supervises the processes.
+type fleet struct {
+	Options
+	plan    *provision.Plan
+	fail    context.CancelCauseFunc
+	running sync.WaitGroup
+	// printing serializes the writes to Out.
+	printing sync.Mutex
+	// exits has the causes of the servers' exits that were shown.
+	exits sync.Map
+	// ready is set once all servers have started.
+	ready atomic.Bool
+}
+
+// Run starts the nodes and an application gate, and stops them when ctx ends or one of them fails.
+// The cluster's data lasts only as long.
+func Run(ctx context.Context, plan *provision.Plan, o Options) error {
+	nodes, err := readNodes(plan)
+	if err = cmp.Or(err, os.MkdirAll(plan.Path(logDir), 0o700)); err != nil {
+		return err
+	}
+	logs, err := os.Open(plan.Path(logDir))
+	if err != nil {
+		return err
+	}
+	defer func() { _ = logs.Close() }()
+	if err := syscall.Flock(int(logs.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
+		return fmt.Errorf("another 'hactl up' is running %s", plan.Path())
+	}
+	dataDir, err := os.MkdirTemp("", "hastate-up-")
+	if err != nil {
+		return err
+	}
+	defer func() { _ = os.RemoveAll(dataDir) }()
+	live, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	f := &fleet{Options: o, plan: plan, fail: fail}
+	if names := plan.SecretVariables(); len(names) > 0 {
+		f.printf("A model server gets these variables only if its model's env sets them: %s", strings.Join(names, ", "))
+	}
+	for _, n := range nodes {
+		f.start(live, n.ID, n.args(nodes, dataDir))
+	}
+	f.start(live, provision.GateBundleDir, []string{
+		"gate", plan.Path(provision.GateBundleDir), "--listen", o.Listen, "--stop-timeout", "2s",
+	})
+	f.printf("Waiting for the model servers. The logs are in %s, and 'hactl --context %s status' shows the progress.",
+		plan.Path(logDir), o.Context)
+	if awaitReady(live, nodes) == nil {
+		f.ready.Store(true)
+		f.printf("Ready at http://%s/v1, with the API key in %s. Ctrl-C stops the fleet.",
+			o.Listen, cmp.Or(plan.KeyFile, plan.Path(provision.FleetFile)))
+	}
+	<-live.Done()
+	if ctx.Err() == nil {
+		err = context.Cause(live)
+	}
+	f.running.Wait() // it prints nothing more: Ctrl-C may have ended the reader of a pipe
+	return err
+}
+
+func (f *fleet) printf(format string, args ...any) {
+	f.printing.Lock()
+	defer f.printing.Unlock()
+	_, _ = fmt.Fprintf(f.Out, format+"\n", args...)
+}
+
+// start returns when the process has started or failed to.
+func (f *fleet) start(ctx context.Context, name string, args []string) {
+	started := make(chan struct{})
+	notify := sync.OnceFunc(func() { close(started) })
+	f.running.Go(func() {
+		defer notify()
+		f.fail(f.supervise(ctx, name, args, notify))
+	})
+	<-started
+}
+
+// supervise starts a process again if it was killed or stopped. One that fails would only fail
+// again.
+func (f *fleet) supervise(ctx context.Context, name string, args []string, started func()) error {
+	log, err := os.Create(f.plan.Path(logDir, name+".log"))
+	if err != nil {
+		return err
+	}
+	defer func() { _ = log.Close() }()
+
+	output := io.MultiWriter(log, exitWatcher(func(reason string) {
+		// A server that cannot start exits again and again, and so do the others of its model.
+		_, repeated := f.exits.LoadOrStore(exitCause(reason), true)
+		if ctx.Err() == nil && (!repeated || f.ready.Load()) {
+			f.printf("The model server of %s has exited: %s", name, reason)
+		}
+	}))
+	// As on a real host, a server gets its own secrets from its node.env.
+	spec := proc.Spec{Name: name, Path: f.Hanode, Args: args, Unset: f.plan.SecretVariables(), Output: output}
+	for ctx.Err() == nil {
+		p, err := proc.Start(spec)
+		if err != nil {
+			return err
+		}
+		f.printf("%s runs as process %d", name, p.Pid())
+		started()
+		select {
+		case <-ctx.Done():
+			return p.Stop(stopTimeout)
+		case <-p.Exited():
+		}
+		if p.ExitCode() > 0 {
+			return fmt.Errorf("%s has failed (see %s): %s", name, log.Name(), lastError(p.Tail()))
+		}
+		f.printf("%s has ended, and starts again in %v", name, restartDelay)
+		_ = retry.Sleep(ctx, restartDelay) // the loop checks ctx
+	}
+	return nil
+}
+
+func awaitReady(ctx context.Context, nodes []node) error {
+	client := &http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
+	for _, n := range nodes {
+		req, err := http.NewRequestWithContext(
+			ctx,
+			http.MethodGet,
+			"http://"+n.HTTP+"/readyz?instances=true",
+			http.NoBody,
+		)
+		if err == nil {
+			err = retry.Poll(ctx, 200*time.Millisecond, func() bool {
+				res, err := client.Do(req)
+				return err == nil && res.Body.Close() == nil && res.StatusCode == http.StatusOK
+			})
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,271 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package provision
+
+import (
+	"embed"
+	"fmt"
+	"maps"
+	"os"
+	"path"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"text/template"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/engine/preset"
+)
+
+//go:embed *.tmpl
+var templateFiles embed.FS
+
+// ServerList is the content of ServersFile. It tells "hanode install" which subdirectories are
+// current, because copying a host's directory over an older copy leaves those of removed servers.
+type ServerList struct {
+	Version int      `yaml:"version"`
+	Servers []string `yaml:"servers"`
+}
+
+// ServerListVersion is the format of ServersFile.
+const ServerListVersion = 1
+
+// renderer generates the files of the hosts.
+type renderer struct {
+	*layout
+	// dir is where the relative paths in FleetFile start.
+	dir       string
+	templates *template.Template
+	// keepalivedTemplate is the name of the template for KeepalivedFile.
+	keepalivedTemplate string
+	// recipient is the public key that backups are encrypted to.
+	recipient string
+	// gateKeys is the content of GateKeysFile.
+	gateKeys string
+	// credentials is the content of credentialsFile, or nil.
+	credentials []byte
+	// gateTLSFiles are the copies of File.GateTLS, by name.
+	gateTLSFiles map[string]string
+	// checkNode is Request.CheckNode.
+	checkNode func(config []byte) error
+}
+
+// render generates the files of a layout's hosts, and records the hosts in the next state.
+func (p *Plan) render(l *layout, keepalivedTemplate string) (err error) {
+	functions := template.FuncMap{"quote": quoteYAML}
+	r := renderer{
+		layout:             l,
+		dir:                p.dir,
+		templates:          template.Must(template.New("").Funcs(functions).ParseFS(templateFiles, "*.tmpl")),
+		keepalivedTemplate: keepalivedTemplate,
+		credentials:        p.credentials,
+		checkNode:          p.checkNode,
+	}
+
+	// Read or generate the secrets that all hosts share.
+	r.gateKeys, err = p.gateKeys(l)
+	if err != nil {
+		return err
+	}
+	if l.BackupTo != "" {
+		p.next.Recipient, err = p.backupRecipient()
+		if err != nil {
+			return err
+		}
+	}
+	r.recipient = p.next.Recipient
+	r.gateTLSFiles, err = l.GateTLS.read(p.dir)
+	if err != nil {
+		return l.root.key("gate_tls").errorf("%w", err)
+	}
+
+	p.next.Version = stateVersion
+	p.next.GeneratorVersion = generatorVersion
+	p.next.Hosts = map[string]hostRecord{}
+	for _, host := range l.hosts {
+		host.Files, err = r.renderHost(host)
+		if err != nil {
+			return err
+		}
+		p.next.Hosts[host.ID] = host.hostRecord
+	}
+	return nil
+}
+
+// renderHost returns a host's files. host.Files must still be those of the last run.
+func (r renderer) renderHost(host *placedHost) (files Files, err error) {
+	files = Files{GateKeysFile: r.gateKeys}
+	if err := r.renderConfig(host, host.serverInHostNode(), "", files); err != nil {
+		return nil, err
+	}
+	if r.VIP != "" {
+		files[KeepalivedFile], err = r.execute(r.keepalivedTemplate, host, nil)
+		if err != nil {
+			return nil, err
+		}
+	}
+	if r.credentials != nil {
+		files[credentialsFile] = string(r.credentials)
+	}
+
+	// A file that is no longer needed stays, empty, so that it replaces the installed one. Those
+	// that are still needed get their content below.
+	for _, name := range []string{envFile, gateCertFile, gateKeyFile} {
+		if _, had := host.Files[name]; had {
+			files[name] = ""
+		}
+	}
+	maps.Copy(files, r.gateTLSFiles)
+
+	list := ServerList{Version: ServerListVersion}
+	for _, s := range host.servers {
+		if err := r.renderServer(host, s, files); err != nil {
+			return nil, err
+		}
+		if s.hasSeparateNode() {
+			list.Servers = append(list.Servers, s.Name)
+		}
+	}
+	// A host that has lost its last separate node keeps an empty list.
+	if _, had := host.Files[ServersFile]; had || len(list.Servers) > 0 {
+		text, err := yaml.Marshal(list)
+		if err != nil {
+			return nil, err
+		}
+		files[ServersFile] = "# Written by `hactl init`: the hanode@ units of this host.\n" + string(text)
+	}
+	return files, nil
+}
+
+// renderServer adds a server's files to those of its host. They are in a subdirectory if the server
+// has a separate node.
+func (r renderer) renderServer(host *placedHost, s *server, files Files) (err error) {
+	dir := ""
+	if s.hasSeparateNode() {
+		dir = s.Name
+		if err := r.renderConfig(host, s, dir, files); err != nil {
+			return err
+		}
+	}
+	if s.hasSeparateNode() || len(s.Env) > 0 {
+		env, err := r.readVariables(host, s)
+		if err != nil {
+			return err
+		}
+		// A head sends each worker its variables.
+		for _, worker := range s.Workers() {
+			theirs, err := r.readVariables(r.host(worker.RankHost()), worker)
+			if err != nil {
+				return err
+			}
+			for name, value := range theirs {
+				env[adapter.RankVariable(worker.rank.Number, name)] = value
+			}
+		}
+		files[path.Join(dir, envFile)] = environmentFile(env)
+	}
+
+	// Copy the operator's files that the node needs to reach its server.
+	at := r.root.key("models").key(s.Group)
+	if s.APIKeyFile != "" {
+		files[path.Join(dir, "server-key")], err = readServerKey(userPath(r.dir, s.APIKeyFile))
+		if err != nil {
+			return at.key("api_key_file").errorf("%w", err)
+		}
+	}
+	if s.CAFile != "" {
+		files[path.Join(dir, "server-ca.pem")], err = readServerCA(userPath(r.dir, s.CAFile))
+		if err != nil {
+			return at.key("ca_file").errorf("%w", err)
+		}
+	}
+	return nil
+}
+
+// execute runs a template for the node that runs the server s. If s is nil, that is the host's own
+// node, without a server.
+func (r renderer) execute(templateName string, host *placedHost, s *server) (string, error) {
+	var text strings.Builder
+	err := r.templates.ExecuteTemplate(&text, templateName, r.templateData(host, s))
+	return text.String(), err
+}
+
+// readServerKey returns the content of an api_key_file, if a node would accept it.
+func readServerKey(path string) (string, error) {
+	data, err := os.ReadFile(path)
+	if err != nil {
+		return "", err
+	}
+	_, err = preset.OpenKey(path)
+	return string(input.Text(data)), err
+}
+
+// readServerCA returns the content of a ca_file, if a node would accept it.
+func readServerCA(path string) (string, error) {
+	data, err := os.ReadFile(path)
+	if err != nil {
+		return "", err
+	}
+	_, err = preset.TLS(path, "", "")
+	return string(input.Text(data)), err
+}
+
+// readVariables returns a server's variables, with the texts that their references stand for.
+func (r renderer) readVariables(host *placedHost, s *server) (map[string]string, error) {
+	env := map[string]string{}
+	for _, name := range slices.Sorted(maps.Keys(s.Env)) {
+		value, err := secretOf(s.Env[name]).read(r.dir)
+		if err != nil {
+			return nil, r.variablePosition(host, s, name).errorf("%w", err)
+		}
+		env[name] = value
+	}
+	return env, nil
+}
+
+// variablePosition returns where a server's variable is set: under per_host, or for the model.
+func (r renderer) variablePosition(host *placedHost, s *server, name string) position {
+	at := r.root.key("models").key(s.Group)
+	for hostKey, override := range s.PerHost {
+		if r.host(hostKey) == host && override.Env[name] != "" {
+			return at.key("per_host").key(hostKey).key("env").key(name)
+		}
+	}
+	return at.key("env").key(name)
+}
+
+// plainValue matches a variable's value that needs no quotes.
+var plainValue = regexp.MustCompile(`^[\w./:,=@+-]*$`)
+
+// environmentFile returns variables in the form of systemd's EnvironmentFile.
+func environmentFile(env map[string]string) string {
+	var text strings.Builder
+	for _, name := range slices.Sorted(maps.Keys(env)) {
+		value := env[name]
+		if !plainValue.MatchString(value) {
+			value = "'" + strings.ReplaceAll(value, "'", `'"'"'`) + "'"
+		}
+		fmt.Fprintf(&text, "%s=%s\n", name, value)
+	}
+	return text.String()
+}
+
+// plainScalar matches a text whose characters need no quotes in YAML.
+var plainScalar = regexp.MustCompile(`^[\w/-][\w./:=-]*\w$`)
+
+// quoteYAML returns a string as a YAML scalar, with quotes only where they are needed.
+func quoteYAML(text string) string {
+	if plainScalar.MatchString(text) {
+		// Without quotes, a text such as 8000 or true would not be read as a string.
+		var decoded any
+		err := yaml.Unmarshal([]byte(text), &decoded)
+		if err == nil && decoded == text {
+			return text
+		}
+	}
+	return strconv.Quote(text) // YAML's double-quoted form has all of Go's escapes
+}

@@ -1,0 +1,291 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package balance orders model servers for a request. The order depends only on the request and on
+// what the servers' gates report, so all gates agree without sharing state.
+package balance
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/binary"
+	"math"
+	"slices"
+
+	"github.com/hastate/hastate/internal/engine/kinds"
+)
+
+const (
+	// overload is how far a server may exceed its share of the load when all are full.
+	overload = 1.25
+	// slack is how many more requests than that make a server of unknown capacity full.
+	slack = 4
+	// mayBePassed is how much less a queued request adds to the load of a server with adapters. If it
+	// waits for its adapter, it delays no request for another model.
+	mayBePassed = 2.0 / 3
+)
+
+// Report is what a gate says about its model server. Gates exchange it as JSON.
+type Report struct {
+	// Accepting is set if the server takes new requests, and Draining if running ones should move.
+	Accepting bool `json:"accepting"`
+	Draining  bool `json:"draining"`
+	// Running counts the requests from all gates. Capacity is 0 if it is unknown.
+	Running  int     `json:"running"`
+	Capacity int     `json:"capacity"`
+	Weight   float64 `json:"weight"`
+	// Window is how many requests it takes before further ones wait at their gates, or 0 if that is
+	// unknown. Own counts the requests of the gate that asked, and Others the other gates that have
+	// some. Release 0.3.0 sends none of these.
+	Window int `json:"window"`
+	Own    int `json:"own"`
+	Others int `json:"others"`
+	// OtherClients counts the clients that wait at those gates, and at least one for each. Release
+	// 0.5.0 does not send it.
+	OtherClients int `json:"other_clients,omitempty"`
+	// Learned is set if Window is an estimate, which then applies only while clients compete.
+	// Shared is set if another gate than the one that asked has sent requests lately. Mixed is set
+	// if it has no Window because requests may be waiting for an adapter. Stalled is set while the
+	// engine makes no progress. Release 0.4.0 sends none of these.
+	Learned bool `json:"learned,omitempty"`
+	Shared  bool `json:"shared,omitempty"`
+	Mixed   bool `json:"mixed,omitempty"`
+	Stalled bool `json:"stalled,omitempty"`
+	// Unsure is evidence.Suspicion.MayBeWorking. Only gates of release 0.6.0 read it. Release 0.5.0
+	// sends neither this field nor the next three.
+	Unsure bool `json:"unsure,omitempty"`
+	// Causes are the requests that stay with the stalled server.
+	Causes Causes `json:"causes,omitempty"`
+	// Wrong is set if the server is ejected for its errors, its answers or its speed.
+	Wrong bool `json:"wrong,omitempty"`
+	// Slowed is set if that is only for its speed.
+	Slowed bool `json:"slowed,omitempty"`
+	// StoresNothing is set if the server is known to ignore "store" in Responses requests.
+	StoresNothing bool `json:"stores_nothing"`
+	// Incoming is set if a rollout is moving the group to this server's version.
+	Incoming bool `json:"incoming,omitempty"`
+	// PriorityOrder is nil unless the server has reported one. Release 0.5.0 does not send it.
+	PriorityOrder *kinds.PriorityOrder `json:"priority_order,omitempty"`
+	// Yields is set if some of its requests have less than the default priority. Release 0.5.0 sends
+	// neither this field nor the next five.
+	Yields bool `json:"yields,omitempty"`
+	// Queued estimates how many of the Running requests wait at the server.
+	Queued int `json:"queued,omitempty"`
+	// OtherAdapters is how many of the Running requests may have to wait for their adapter.
+	OtherAdapters int `json:"other_adapters,omitempty"`
+	// PeakRunning is Window.PeakRunning. It is 0 for a server without gauges.
+	PeakRunning int `json:"most_seated,omitempty"`
+	// Slots is Window.Slots.
+	Slots int `json:"seats,omitempty"`
+	// Unlimited counts the requests that came while no Window applied, or only a guessed one. That
+	// includes those from before a reload, which are not in Running.
+	Unlimited int `json:"unlimited,omitempty"`
+	Offer
+	Pace
+}
+
+// Assumed returns the report of a server that has not been polled yet.
+func Assumed() Report {
+	return Report{Accepting: true, Weight: 1, Window: initialWindow, Learned: true}
+}
+
+// ChangedFrom reports whether r differs from an earlier report in more than what varies with the
+// load. A window counts only while it grows fast, as in a slow start.
+func (r Report) ChangedFrom(old Report) bool {
+	return r.Accepting != old.Accepting ||
+		r.Draining != old.Draining ||
+		r.Weight != old.Weight ||
+		r.Incoming != old.Incoming ||
+		r.StoresNothing != old.StoresNothing ||
+		r.Stalled != old.Stalled ||
+		r.Wrong != old.Wrong ||
+		r.Offer != old.Offer ||
+		r.Window > old.Window+old.Window/4+1
+}
+
+// Server is a server that accepts requests.
+type Server struct {
+	Node string
+	Report
+	// Degraded is set by MarkDegraded. It says what is wrong, or is empty.
+	Degraded string
+	// penalty then divides its weight.
+	penalty float64
+}
+
+func (s Server) penalized(value float64) float64 { return value / max(1, s.penalty) }
+
+// Key identifies a conversation.
+type Key = [sha256.Size]byte
+
+// Spread sorts servers by weighted rendezvous hashing. Removing one keeps the order of the others.
+func Spread(servers []Server, key Key) { slices.SortFunc(servers, byPreference(servers, key)) }
+
+// First returns the server that Spread would put first. There must be one.
+func First(servers []Server, key Key) Server {
+	return slices.MinFunc(servers, byPreference(servers, key))
+}
+
+func byPreference(servers []Server, key Key) func(a, b Server) int {
+	scores := make(map[string]float64, len(servers))
+	for _, s := range servers {
+		sum := sha256.Sum256(append(key[:], s.Node...))
+		uniform := (float64(binary.BigEndian.Uint32(sum[:])) + 0.5) / (1 << 32)
+		scores[s.Node] = -math.Log(uniform) / s.penalized(s.Weight)
+	}
+	return func(a, b Server) int { return cmp.Compare(scores[a.Node], scores[b.Node]) }
+}
+
+// Even sorts servers by their load relative to their share, and keeps the order of equals. A
+// degraded server, which may fail at once and never be busy, stays first if it is, and otherwise
+// comes last.
+func Even(servers []Server) {
+	if len(servers) == 0 || servers[0].Degraded != "" {
+		return
+	}
+	bySize := !slices.ContainsFunc(servers, func(s Server) bool { return s.Window == 0 })
+	largest := mostSlots(servers)
+	load := func(s Server) float64 {
+		if s.Degraded != "" {
+			return math.Inf(1)
+		}
+		if bySize {
+			return float64(s.Running) / float64(s.size(largest))
+		}
+		return (float64(s.Running) - s.passable()) / s.Weight
+	}
+	slices.SortStableFunc(servers, func(a, b Server) int { return cmp.Compare(load(a), load(b)) })
+}
+
+// passable is the part of the server's load that does not delay a new request.
+func (s Server) passable() float64 {
+	return mayBePassed * float64(min(s.OtherAdapters, s.Queued, s.Running))
+}
+
+// provenSlots is how many requests the server is known to run at once. Its gate's count is the second
+// choice, because that includes requests which the gauges do not show as queued yet.
+func (s Server) provenSlots() int { return cmp.Or(s.PeakRunning, s.Running-s.Queued) }
+
+// size is the window by which a server's load is compared. The learned window of one that has not
+// been full is only a guess. It counts as that of largest, which has the most Slots, until the
+// server runs more than those.
+func (s Server) size(largest Server) int {
+	if s.Learned && s.Slots == 0 && largest.Slots > 0 && s.provenSlots() <= largest.Slots {
+		return min(s.Window, largest.Window)
+	}
+	return s.Window
+}
+
+// mostSlots returns the server with the most Slots. There must be one.
+func mostSlots(servers []Server) Server {
+	return slices.MaxFunc(servers, func(a, b Server) int { return cmp.Compare(a.Slots, b.Slots) })
+}
+
+// LimitGuesses reduces the guessed window of each server with a queue to that of the largest one that
+// has been full: see size. Otherwise a burst would pile up at the last server to be found full.
+func LimitGuesses(servers []Server) {
+	if len(servers) == 0 {
+		return
+	}
+	largest := mostSlots(servers)
+	for i, server := range servers {
+		if server.Queued > 0 {
+			servers[i].Window = server.size(largest)
+		}
+	}
+}
+
+// Spill keeps the order of servers, but puts the degraded ones last.
+func Spill(servers []Server) {
+	slices.SortStableFunc(servers, func(a, b Server) int { return cmp.Compare(b.penalized(1), a.penalized(1)) })
+}
+
+// share is the part of the servers' load that s should have: by capacity if all are known, or else
+// by weight. What new requests can pass is not shared out.
+func share(servers []Server, s Server) float64 {
+	size := func(s Server) float64 { return s.penalized(float64(s.Capacity)) }
+	if !capacitiesKnown(servers) {
+		size = func(s Server) float64 { return s.penalized(s.Weight) }
+	}
+	total := 0.0
+	load := 0.0
+	for _, other := range servers {
+		load += float64(other.Running) - other.passable()
+		total += size(other)
+	}
+	return load*size(s)/total + s.passable()
+}
+
+func capacitiesKnown(servers []Server) bool {
+	return !slices.ContainsFunc(servers, func(s Server) bool { return s.Capacity == 0 })
+}
+
+// AnyMixed reports whether one of the servers is Mixed. Then no window applies, or that server
+// would get all waiting requests.
+func AnyMixed(servers []Server) bool {
+	return slices.ContainsFunc(servers, func(s Server) bool { return s.Mixed })
+}
+
+// AnyShared reports whether another gate has sent requests to one of the servers lately.
+func AnyShared(servers []Server) bool {
+	return slices.ContainsFunc(servers, func(s Server) bool { return s.Shared })
+}
+
+// Load is the number of requests on all servers.
+func Load(servers []Server) (n int) {
+	for _, s := range servers {
+		n += s.Running
+	}
+	return n
+}
+
+// Limit is the number of requests at which s is full on a route that spreads.
+func Limit(servers []Server, s Server) int {
+	fairShare := share(servers, s)
+	// With adapters, a queue may or may not mean that the server is full. A cached prompt is not
+	// worth that risk while another server has less to do.
+	if s.Mixed && s.Queued > 0 {
+		return int(fairShare) + 1
+	}
+
+	limit := cmp.Or(s.Capacity, int(overload*fairShare)+slack)
+	if slots := Slots(servers, s); slots > 0 {
+		return min(limit, max(slots, int(fairShare)+1))
+	}
+	return limit
+}
+
+// Slots estimates how many requests s runs at once, or returns 0. Until it has been full itself, it
+// is assumed to be as large as the largest server that has, unless it runs more than that.
+func Slots(servers []Server, s Server) int {
+	largest := 0
+	for _, other := range servers {
+		largest = max(largest, other.Slots)
+	}
+	if s.provenSlots() > largest {
+		return s.Slots
+	}
+	return cmp.Or(s.Slots, largest)
+}
+
+// Queue returns the server at which a request waits when all are full and have no Window: the
+// conversation's first choice among those that are not far above their share.
+func Queue(servers []Server, key Key) Server {
+	servers = slices.Clone(servers)
+	Spread(servers, key)
+	return servers[max(0, slices.IndexFunc(servers, func(s Server) bool {
+		return float64(s.Running) <= overload*share(servers, s)
+	}))]
+}
+
+// Reserve returns the largest server and the capacity that is left without it, or false if that is
+// unknown.
+func Reserve(servers []Server) (largest string, left int, ok bool) {
+	if len(servers) < 2 || !capacitiesKnown(servers) {
+		return "", 0, false
+	}
+	for _, s := range servers {
+		left += s.Capacity
+	}
+	s := slices.MaxFunc(servers, func(a, b Server) int { return a.Capacity - b.Capacity })
+	return s.Node, left - s.Capacity, true
+}

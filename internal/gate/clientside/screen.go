@@ -1,0 +1,223 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package clientside
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"strconv"
+
+	"github.com/tidwall/gjson"
+
+	"github.com/hastate/hastate/internal/gate/balance"
+	"github.com/hastate/hastate/internal/gate/dialect"
+	"github.com/hastate/hastate/internal/gate/exchange"
+	"github.com/hastate/hastate/internal/gate/protocol"
+	"github.com/hastate/hastate/internal/gate/upstream"
+)
+
+// screenResponse fails an attempt whose response is worth another try: an error that another server
+// of the pool may not repeat, an error of a dead engine, a body that is cut before the client has
+// any of it, or the partial output of an aborted request.
+func (g *Gate) screenResponse(call *call, dest target, res *http.Response) *protocol.Failure {
+	// The health check costs a request, so it runs only if a step needs it, and at most once.
+	var checked, dead bool
+	engineFailed := func() bool {
+		if !checked {
+			dead = g.engineFailed(call, dest, res)
+			checked = true
+		}
+		return dead
+	}
+
+	if dest.balanced {
+		if failure := g.pools[call.Group].screen(call, dest, res, engineFailed); failure != nil {
+			return failure
+		}
+	}
+	if call.resendAllowed && !call.GRPC && !call.resuming() {
+		if failure := g.screenForResend(call, res, engineFailed); failure != nil {
+			return failure
+		}
+	}
+	return g.screenAborted(call, res)
+}
+
+// screenForResend fails the attempt of a request that may be sent again, if its engine has died or
+// its response is cut before the client would have any use for it.
+func (g *Gate) screenForResend(call *call, res *http.Response, engineFailed func() bool) *protocol.Failure {
+	if !call.Body.Replayable() {
+		call.Result.Unprotected = bodyNotKept
+		return nil
+	}
+
+	if isServerError(res.StatusCode) {
+		if call.lastTry {
+			// The client gets this error. The gate has used up the retries, so the client's SDK
+			// must not add its own.
+			res.Header.Set(protocol.HeaderShouldRetry, "false")
+			return nil
+		}
+		if call.repeatable() && engineFailed() {
+			return &protocol.Failure{
+				Status:  http.StatusBadGateway,
+				Started: true,
+				Reason:  "the model server responded with status " + strconv.Itoa(res.StatusCode),
+			}
+		}
+		return nil
+	}
+
+	// A stream of events is not read ahead, because it can be resumed.
+	if res.StatusCode == http.StatusOK && !call.isEventStream(res) {
+		if err := g.readAhead(call, res); err != nil {
+			return upstream.Failure(err)
+		}
+	}
+	return nil
+}
+
+// isEventStream reports whether a response is a stream of generated output in the request's API.
+func (c *call) isEventStream(res *http.Response) bool {
+	return c.Info.Generates && c.Info.Dialect.Frames(res)
+}
+
+// screenAborted fails an attempt whose server has aborted the request, and yet has returned the
+// partial output in a JSON document with status 200.
+func (g *Gate) screenAborted(call *call, res *http.Response) *protocol.Failure {
+	// Only generated text can be partial. Vectors and scores are not checked.
+	if !call.Info.RunsModel || call.Info.ModelSpecific || res.StatusCode != http.StatusOK {
+		return nil
+	}
+
+	// Read the document, unless screenForResend has. readAhead marks a request as unprotected if it
+	// stops early. That is undone, because this read only looks for an abort.
+	_, buffered := res.Body.(*bufferedBody)
+	mayHaveOutput := call.Info.Generates || call.Info.MayGenerate
+	if !buffered && mayHaveOutput && exchange.IsJSON(res) && res.ContentLength > 0 {
+		unprotected := call.Result.Unprotected
+		err := g.readAhead(call, res)
+		call.Result.Unprotected = unprotected
+		if err != nil {
+			return upstream.Failure(err)
+		}
+	}
+
+	body, buffered := res.Body.(*bufferedBody)
+	if buffered && body.whole && dialect.Aborted(body.head.Bytes()) {
+		return &protocol.Failure{Status: http.StatusBadGateway, Started: true, Reason: exchange.ErrAborted.Error()}
+	}
+	return nil
+}
+
+// engineFailed checks the health of a server that has responded with a server error. It reports
+// whether the engine is dead. The client gets a healthy server's error or overload as it is.
+func (g *Gate) engineFailed(call *call, dest target, res *http.Response) bool {
+	health := g.sideChannel(dest, res.Request).Health(res.Request.Context())
+
+	// A server that blocks while it works misses the check. The pool knows whether it hangs.
+	mayBeBusy := dest.balanced && health == http.StatusGatewayTimeout
+	if health == http.StatusOK || mayBeBusy {
+		return false
+	}
+	if health >= http.StatusInternalServerError {
+		return true
+	}
+
+	// The check was inconclusive, as with Ollama, which has no health route and responds with 500
+	// when its runner dies. Assume a dead engine if the request needed it, unless the status is
+	// that of an overload, or other servers have said the same.
+	usesEngine := call.Info.Generates || call.Info.ModelSpecific
+	if call.allowance().NeedsCrash() {
+		res.Header.Set(protocol.HeaderShouldRetry, "false")
+		return false
+	}
+	return usesEngine && res.StatusCode != http.StatusServiceUnavailable
+}
+
+// refusals are the error responses that a balanced request got since its last success.
+type refusals struct {
+	// nodes are those that the request is not sent to again.
+	nodes []string
+	// contextLength is the largest context length of a server that has called the request invalid.
+	contextLength int
+	// serverError is set once one of the nodes has responded with a server error.
+	serverError bool
+}
+
+// allow reports whether a server may still accept the request: it has not refused it, and its
+// context is longer than any that the prompt may have exceeded.
+func (r *refusals) allow(server balance.Server) bool {
+	if slices.Contains(r.nodes, server.Node) {
+		return false
+	}
+	return r.contextLength == 0 || server.Context > r.contextLength
+}
+
+// screen fails a balanced attempt whose error response another server may not repeat, so that the
+// request is retried there. Only one server error is retried in this way. The error of a dead
+// engine is left to the caller, which counts the server as lost.
+func (p *pool) screen(call *call, dest target, res *http.Response, engineFailed func() bool) *protocol.Failure {
+	node := dest.name(p.cfg.Node)
+	report := p.report(node)
+	status := res.StatusCode
+	if status == http.StatusOK {
+		call.refusals = refusals{}
+		// A conversation that has had the version of a rollout stays on it.
+		if report.Incoming && call.Info.Generates {
+			p.upgraded.Set(call.balancing.key, p.version(node))
+		}
+		return nil
+	}
+
+	// Note which servers the response rules out.
+	before := call.refusals
+	switch {
+	case status == http.StatusNotFound && call.Info.ModelName != "":
+		// Another server may have the model.
+		call.refusals.nodes = append(before.nodes, node)
+	case status == http.StatusBadRequest && report.Context > 0 && call.NeedsSlot():
+		// Servers do not agree on how to say that a prompt is too long, so any 400 may mean that.
+		call.refusals.contextLength = report.Context
+	case isServerError(status) && !before.serverError:
+		call.refusals.nodes = append(before.nodes, node)
+		call.refusals.serverError = true
+	default:
+		return nil
+	}
+
+	// Undo the note, and let the response pass, if no other server can get the request or if the
+	// engine is dead.
+	canRetry := call.Body.Replayable() && len(p.usable(call, p.servers())) > 0
+	if !canRetry || (isServerError(status) && engineFailed()) {
+		call.refusals = before
+		return nil
+	}
+
+	if isServerError(status) {
+		call.visit.Discarded(res) // only for the local server: another gate counts its own errors
+	}
+	return unavailable("the model server responded with status " + strconv.Itoa(status))
+}
+
+// statusWithReason describes an error response, and consumes its body.
+func statusWithReason(res *http.Response) string {
+	const maxBody = 4 << 10
+	body, _ := io.ReadAll(io.LimitReader(res.Body, maxBody)) // a part may have the message
+	status := "status " + strconv.Itoa(res.StatusCode)
+	for _, field := range gjson.GetManyBytes(body, "error.message", "error", "message", "detail") {
+		if field.Str != "" {
+			return fmt.Sprintf("%s: %.500s", status, field.Str)
+		}
+	}
+	return status
+}
+
+// isServerError reports whether a status is one with which a failed engine may respond.
+func isServerError(status int) bool {
+	return status == http.StatusInternalServerError ||
+		status == http.StatusBadGateway ||
+		status == http.StatusServiceUnavailable
+}

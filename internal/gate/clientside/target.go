@@ -1,0 +1,221 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package clientside
+
+import (
+	"cmp"
+	"context"
+	"net"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/hastate/hastate/internal/base/sockets"
+	"github.com/hastate/hastate/internal/gate/attempts"
+	"github.com/hastate/hastate/internal/gate/exchange"
+	"github.com/hastate/hastate/internal/gate/protocol"
+	"github.com/hastate/hastate/internal/gate/serverside"
+	"github.com/hastate/hastate/internal/gate/upstream"
+)
+
+// noPrimary is the failure of a request that needs a primary while none serves.
+func noPrimary() *protocol.Failure {
+	failure := unavailable("the group has no serving primary")
+	failure.Kind = protocol.KindNoPrimary
+	return failure
+}
+
+// target is where an attempt goes: to the local server, to another node's gate, or to the fallback
+// URL. Targets are comparable, and the zero value is none.
+type target struct {
+	// local is the server on this node, or nil.
+	local *serverside.Server
+	// node is the other node, or empty.
+	node string
+	// epoch is the lease under which the server is the primary, or 0 if it needs none.
+	epoch uint64
+	// silent is set for a primary whose renewal is overdue, unless its gate has just responded.
+	silent bool
+	// unchecked is set if the gate must be probed first, because the request cannot be repeated.
+	unchecked bool
+	// fallback is the kind of fallback target, or empty. With FallbackURL there is neither local
+	// nor node.
+	fallback string
+	// balanced is set if the server serves as one of a pool, without a lease.
+	balanced bool
+}
+
+// isURL reports whether the target is the fallback URL.
+func (t target) isURL() bool { return t.fallback == exchange.FallbackURL }
+
+// name returns the node of a target, or "fallback URL". self is this node.
+func (t target) name(self string) string {
+	if t.isURL() {
+		return "fallback URL"
+	}
+	return cmp.Or(t.node, self)
+}
+
+// kind returns the terms on which the target runs an attempt.
+func (t target) kind() attempts.Kind {
+	switch {
+	case t.balanced:
+		return attempts.Balanced
+	case t.epoch != 0:
+		return attempts.Leased
+	default:
+		return attempts.Unleased
+	}
+}
+
+// choose returns the first usable target of those that the route and the request allow, or why
+// there is none:
+//
+//  1. the balanced servers in the request's order, for a session the next one, or with
+//     Route.Standbys the next standby;
+//  2. the primary, under its lease;
+//  3. the fallback targets.
+//
+// A target that has just failed the request is skipped while a later one is usable.
+func (g *Gate) choose(call *call) (target, *protocol.Failure) {
+	if call.primaryOnly {
+		return g.choosePrimary(call.Group, call.Named)
+	}
+	if call.balancing != nil {
+		if dest, ok := g.chooseBalanced(call); ok {
+			return dest, nil
+		}
+	}
+
+	if dest, ok := g.chooseForSession(call); ok {
+		return dest, nil
+	}
+
+	dest, failure := g.chooseStandbyOrPrimary(call)
+	if failure == nil && call.balancing != nil {
+		dest, failure = g.balancedAtPrimary(call, dest)
+	}
+
+	if failure != nil && failure.Kind == protocol.KindNoPrimary && call.balancing != nil {
+		failure.Reason = "the group has no model server that is ready"
+	}
+
+	// Prefer a fallback target if there is no regular one, or if that is silent or has just failed
+	// the request. A final failure, such as an unknown group, stands.
+	mayFallBack := call.needsNoLease() && call.Fallback != nil
+	if !mayFallBack || (failure != nil && failure.Final) {
+		return dest, failure
+	}
+	if failure == nil && !dest.silent && !call.alternatives.avoids(dest) {
+		return dest, nil
+	}
+	if fallback, ok := g.chooseFallback(call, dest); ok {
+		return fallback, nil
+	}
+	return dest, failure
+}
+
+// balancedAtPrimary returns how a balanced request uses the primary when the pool offers no server,
+// or why it must wait. A member that has yet to be polled needs no lease, so that the request can
+// still be raced if that server stalls.
+func (g *Gate) balancedAtPrimary(call *call, primary target) (target, *protocol.Failure) {
+	pool := g.pools[call.Group]
+	if failure := pool.checkLeased(call, primary); failure != nil {
+		return target{}, failure
+	}
+
+	isRemoteMember := slices.Contains(pool.members(), primary.node)
+	if !isRemoteMember || primary.silent || g.gates.Known(primary.node, call.Group) {
+		return primary, nil
+	}
+	call.balancing.Limit = 0
+	call.balancing.choice = choiceFirst
+	return g.assign(call, primary.node, nil), nil
+}
+
+// chooseStandbyOrPrimary is choose without the pool and the fallback. On a route with Standbys,
+// first attempts rotate among the standbys, and retries go to the primary.
+func (g *Gate) chooseStandbyOrPrimary(call *call) (target, *protocol.Failure) {
+	if call.Standbys && call.Result.Retries == 0 {
+		if standby, ok := g.nextStandby(call.Group); ok {
+			return standby, nil
+		}
+	}
+	return g.choosePrimary(call.Group, call.Named)
+}
+
+// nextStandby returns the standby whose turn it is. It reports false if the group has none, or if
+// that is the local server and it is not ready.
+func (g *Gate) nextStandby(group string) (target, bool) {
+	standbys := g.cfg.Cluster.Standbys(group)
+	if len(standbys) == 0 {
+		return target{}, false
+	}
+	node := standbys[g.standbyTurn.Add(1)%uint64(len(standbys))]
+	if node != g.cfg.Node {
+		return target{node: node}, true
+	}
+	if local := g.serverSide.Server(group); local != nil && local.Ready() {
+		return target{local: local}, true
+	}
+	return target{}, false
+}
+
+// choosePrimary returns a group's primary. named is set if the client chose the group.
+func (g *Gate) choosePrimary(group string, named bool) (target, *protocol.Failure) {
+	local := g.serverSide.Server(group)
+	primary := g.cfg.Cluster.Primary(group)
+	if epoch, ok := local.Epoch(primary); ok {
+		return target{local: local, epoch: epoch}, nil
+	}
+
+	unknownGroup := !primary.Exists && local == nil
+	switch {
+	case unknownGroup && named:
+		return target{}, &protocol.Failure{
+			Status: http.StatusNotFound,
+			Reason: "there is no such group: see hactl group list",
+			Final:  true,
+		}
+	case unknownGroup:
+		// The request waits for its route's group, because the cluster may have just started.
+		return target{}, unavailable("no node has a model server of this group (see hactl status)")
+	case primary.Node == "" || primary.Node == g.cfg.Node:
+		// If the cluster names this node, its lease does not admit new requests now.
+		return target{}, noPrimary()
+	}
+
+	silent := primary.Silent && !g.gates.Alive(primary.Node)
+	return target{node: primary.Node, epoch: primary.Epoch, silent: silent}, nil
+}
+
+// checkPeer probes a gate that may be lost before it gets a request. A failure after sending would
+// leave it unknown whether the request has run. A failed probe is returned as a dial error, which
+// shows that nothing was sent.
+func (g *Gate) checkPeer(ctx context.Context, attempt *exchange.Attempt, dest target) error {
+	var timeout time.Duration
+	switch {
+	case dest.fallback != "":
+		// The standby's host may have been lost together with the primary's.
+		timeout = cmp.Or(g.cfg.ProbeTimeout, standbyProbeTimeout)
+	case dest.unchecked:
+		timeout = cmp.Or(g.cfg.ProbeTimeout, protocol.ReportTimeout)
+	case dest.silent:
+		// The watcher abandons a replaced primary only for attempts that have waited for a while.
+		// This one has sent nothing and can leave at once, so backdate its wait.
+		attempt.BeginWait(sockets.Past)
+		timeout = upstream.DialTimeout
+	default:
+		return nil
+	}
+	if err := g.gates.Check(ctx, dest.node, timeout); err != nil {
+		return &net.OpError{Op: "dial", Net: "tcp", Err: err}
+	}
+	return nil
+}
+
+// primaryUnresponsive reports whether the gate of an overdue primary fails to answer probes at
+// once.
+func (g *Gate) primaryUnresponsive(node string) bool {
+	return g.gates.Unresponsive(node, cmp.Or(g.cfg.ProbeTimeout, overdueProbeTimeout))
+}

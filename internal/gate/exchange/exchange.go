@@ -1,0 +1,288 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package exchange
+
+import (
+	"context"
+	"log/slog"
+	"net/http"
+	"sync/atomic"
+	"time"
+
+	"github.com/hastate/hastate/internal/gate/attempts"
+	"github.com/hastate/hastate/internal/gate/buffer"
+	"github.com/hastate/hastate/internal/gate/clientlimit"
+	"github.com/hastate/hastate/internal/gate/dialect"
+	"github.com/hastate/hastate/internal/gate/protocol"
+	"github.com/hastate/hastate/internal/gate/reqinfo"
+	"github.com/hastate/hastate/internal/gate/splice"
+	"github.com/hastate/hastate/internal/gate/traffic"
+)
+
+// Role says who has sent a request, and so which half serves it and which checks it must pass.
+type Role uint8
+
+// The roles. They are bits, so that a Role can be a set.
+const (
+	// Client is an ordinary client. This gate chooses the server.
+	Client Role = 1 << iota
+	// Member is another member's gate, which has checked the request and chosen the local server.
+	Member
+	// App is an application gate that has chosen the local server. It is not trusted.
+	App
+	// Relay is an application gate that lets this gate choose, because only members have some
+	// secrets.
+	Relay
+)
+
+// Exchange is one request and its response. The gate's checks fill in the facts, which do not
+// change once the first attempt has started.
+type Exchange struct {
+	// Policy is that of the request's route.
+	Policy
+	Config *Config
+	// Info is what the path and the body say about the request.
+	Info reqinfo.Info
+	Role Role
+	// From is what the sending gate says about the request, if a gate has sent it.
+	From  Sender
+	Began time.Time
+	// ID identifies the request in each attempt and log line.
+	ID string
+	// Digest identifies the request's content. It is empty unless the request could crash a server.
+	Digest string
+	// Named is set if the client chose the group.
+	Named bool
+	GRPC  bool
+	// Idempotent is set if the request may run twice.
+	Idempotent bool
+	// RewriteHost is set if the server gets its own address as Host.
+	RewriteHost bool
+	// MayDetach is set if the request may finish on a former primary.
+	MayDetach bool
+	// KeyName names the client's API key, or is empty.
+	KeyName string
+	// Client is nil on a route without client limits.
+	Client *clientlimit.Client
+	// Alias is the model that the client named, if the server gets another name.
+	Alias string
+	// Body is the request body. It may be nil.
+	Body *buffer.Body
+	// Length is the length of the body, or -1 if that is unknown.
+	Length int64
+	// MaxBody is the client's limit for the length of the body, or 0.
+	MaxBody int64
+
+	// Copies counts what the request holds in memory besides Body.
+	Copies buffer.Reservation
+	Upload Upload
+	// Slow is set once the client has timed out.
+	Slow atomic.Bool
+	// Answered is set once the response has begun.
+	Answered atomic.Bool
+	// Cancel ends the whole exchange.
+	Cancel context.CancelCauseFunc
+	// KeepAlive shows a waiting client that its request is alive, if its API allows that. begin
+	// allows it to send the response headers for that. Only the request's own goroutine may call
+	// it, before the response.
+	KeepAlive func(begin bool)
+	// MayReroute is set while an application gate could start the request over with other routes.
+	MayReroute bool
+	// Owner is nil until a half takes the request.
+	Owner Owner
+	// Spans is nil unless the gate traces requests.
+	Spans *Spans
+	// Sample is nil unless BeginSample was called.
+	Sample *Sample
+	Result Result
+}
+
+// Sender is what another gate says about its request.
+type Sender struct {
+	// Origin names the gate if a drain may ask it to move the stream.
+	Origin string
+	// Epoch is the lease under which the request must run, or 0 if it needs none.
+	Epoch uint64
+	// Placement is nil unless the request is balanced.
+	Placement *protocol.Placement
+	// AsFallback is set if the gate uses the local server as a fallback target.
+	AsFallback bool
+	// Examine is set if it has sent protocol.HeaderExamine.
+	Examine bool
+	// Resends is set if the gate would send the request to another server.
+	Resends bool
+	// Prefilled is protocol.HeaderPrefilled. An application gate's own probes have none.
+	Prefilled string
+}
+
+// Result is what became of a request, for error messages, logs, metrics and traces.
+type Result struct {
+	// Node is where the latest response came from, or empty if there was none.
+	Node string
+	// Fallback is the kind of fallback target that sent the latest response, or empty.
+	Fallback string
+	// Status is that of the latest response, or 0 if there was none.
+	Status int
+	// RefusedByMember is set at an application gate if that response is a member's refusal of the
+	// client.
+	RefusedByMember bool
+	// MemberReason is what that member gave as the reason.
+	MemberReason string
+	Retries      int
+	// Held is how long the request has waited for a primary.
+	Held time.Duration
+	// Queued is how long the request has waited for a slot in a full pool.
+	Queued time.Duration
+	// Fault is what the latest server said if it ended the stream itself, or nil.
+	Fault *splice.FaultError
+	// Restarted is set if a server started over after the client had some reasoning.
+	Restarted bool
+	// Unprotected is the first reason why the request would not have survived the loss of its
+	// server, or nil.
+	Unprotected *dialect.Obstacle
+	// Buffered is why text was held back, or nil.
+	Buffered *dialect.Obstacle
+	// NotResumed is why a cut stream is not resumed.
+	NotResumed string
+	// GaveUp is set if a stream ends because it has lost too many servers.
+	GaveUp bool
+}
+
+// Owner is the state that a half of the gate keeps for a request.
+type Owner interface {
+	// Handle decides what an event means for one of the request's attempts, and does that.
+	Handle(*Attempt, Event) attempts.Action
+	// Cause returns the error with which an event canceled the latest attempt, or nil.
+	Cause() error
+	// Attempted reports whether any server was tried.
+	Attempted() bool
+	// Record calls End, and counts and logs how the request ended.
+	Record(Outcome)
+	// End ends the current attempt. It may be called again.
+	End()
+}
+
+// Outcome is how a request ended for its client.
+type Outcome struct {
+	// Code is the status for metrics.
+	Code int
+	// Header has the response's headers and trailers.
+	Header http.Header
+	// Complete is set unless the response was cut.
+	Complete bool
+	// Waiting is set if the client is still connected.
+	Waiting bool
+	// Ending classifies the request, and Cause explains it for the log. Both are zero unless the
+	// request is a client's.
+	Ending traffic.Ending
+	Cause  string
+}
+
+// Broken reports whether the client waits for the rest of a response that was cut.
+func (o Outcome) Broken() bool { return !o.Complete && o.Waiting }
+
+// Copy returns an exchange with the same facts, but without Alias, Client, the body or any
+// progress.
+func (e *Exchange) Copy() *Exchange {
+	return &Exchange{
+		Policy:      e.Policy,
+		Config:      e.Config,
+		Info:        e.Info,
+		Role:        e.Role,
+		From:        e.From,
+		Began:       e.Began,
+		ID:          e.ID,
+		Digest:      e.Digest,
+		Named:       e.Named,
+		GRPC:        e.GRPC,
+		Idempotent:  e.Idempotent,
+		RewriteHost: e.RewriteHost,
+		MayDetach:   e.MayDetach,
+		KeyName:     e.KeyName,
+		Length:      e.Length,
+		MaxBody:     e.MaxBody,
+		Copies:      buffer.Reservation{InUse: &e.Config.Kept},
+	}
+}
+
+// FromGate reports whether another gate has chosen the local server. That gate decides about
+// retries.
+func (e *Exchange) FromGate() bool { return e.Role&(Member|App) != 0 }
+
+// Trusted reports whether the request has passed the checks at another member.
+func (e *Exchange) Trusted() bool { return e.Role == Member }
+
+// NeedsSlot reports whether the request counts against a server's capacity.
+func (e *Exchange) NeedsSlot() bool {
+	return (e.Length != 0 || e.Info.DeclaredStateless) && !e.Info.Unrated
+}
+
+// ServerNoun returns what messages call the request's server, which on a balanced route need not be
+// the primary.
+func (e *Exchange) ServerNoun() string {
+	if e.Balance != "" {
+		return "model server"
+	}
+	return "primary"
+}
+
+// LocalGate stands for this gate among those that send requests. No node has that ID.
+const LocalGate = "/"
+
+// SenderName returns the name of the gate at which the client sent a balanced request.
+func (e *Exchange) SenderName() string {
+	if e.FromGate() {
+		return e.From.Placement.Gate
+	}
+	return LocalGate
+}
+
+// Label returns the group for metrics. A group that the client named is left out until a node has
+// responded, so that clients cannot make up label values.
+func (e *Exchange) Label() string {
+	if e.Named && e.Result.Node == "" {
+		return ""
+	}
+	return e.Group
+}
+
+// Identify gives a response the request's ID, unless the server has set one of its own.
+func (e *Exchange) Identify(response http.Header) {
+	if response.Get(protocol.HeaderPublicID) == "" {
+		response.Set(protocol.HeaderPublicID, e.ID)
+	}
+}
+
+// Log returns the logger for a request that has ended. Its request_id is the one that the client
+// saw, which may be the server's.
+func (e *Exchange) Log(outcome Outcome) *slog.Logger {
+	publicID := outcome.Header.Get(protocol.HeaderPublicID)
+	if publicID != "" && publicID != e.ID {
+		return e.Config.Log.With("request_id", publicID, "gate_request_id", e.ID)
+	}
+	return e.Config.Log.With("request_id", e.ID)
+}
+
+// CodeRerouted marks the failure that Rerouted returns. No client sees it.
+const CodeRerouted = "rerouted"
+
+// Rerouted returns the failure that makes a waiting request start over with an application gate's
+// newer routes, or nil if it stays here. The caller must know that no server has started it.
+func (e *Exchange) Rerouted() *protocol.Failure {
+	if !e.MayReroute || !e.Config.Replaced.Load() {
+		return nil
+	}
+
+	// The request can start over only if its whole body can be read again. With Once, the body is
+	// freed after one attempt.
+	_, whole := e.Body.Whole(e.Length)
+	hasBody := e.Length != 0
+	if hasBody && (!whole || e.Body.Once) {
+		return nil
+	}
+	return &protocol.Failure{
+		Status: http.StatusServiceUnavailable,
+		Code:   CodeRerouted,
+		Reason: "the routes have changed",
+	}
+}

@@ -1,0 +1,96 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package exchange
+
+import (
+	"fmt"
+	"net/http"
+	"strconv"
+	"time"
+
+	"github.com/hastate/hastate/internal/gate/inference"
+	"github.com/hastate/hastate/internal/gate/protocol"
+	"github.com/hastate/hastate/internal/gate/upstream"
+)
+
+// Reject counts a refusal under the metric label reason, and returns its failure, marked as final.
+func (e *Exchange) Reject(reason string, failure *protocol.Failure) *protocol.Failure {
+	e.Config.Rejections.Add(1, e.Label(), reason)
+	failure.Rejection = reason
+	failure.Final = true
+	return failure
+}
+
+// TooLarge refuses a body that exceeds MaxBody.
+func (e *Exchange) TooLarge() *protocol.Failure {
+	return e.Reject("body", &protocol.Failure{
+		Status: http.StatusRequestEntityTooLarge,
+		Reason: fmt.Sprintf("the request body exceeds the limit of %d bytes", e.MaxBody),
+	})
+}
+
+// Unauthorized refuses a request without a valid key.
+func (e *Exchange) Unauthorized() *protocol.Failure {
+	return e.Reject("key", &protocol.Failure{
+		Status: http.StatusUnauthorized,
+		Reason: "the API key is missing or invalid",
+	})
+}
+
+// CheckServerKey protects the endpoints on which vLLM does not check its API key. The server may
+// have several keys, so the gate lets it judge: it sends the client's credentials to /v1/models,
+// which the server does guard, and refuses the client if that does. A client with one of the gate's
+// own keys needs no check. channel returns the channel to the server of the attempt req.
+func (e *Exchange) CheckServerKey(req *http.Request, channel func(*http.Request) upstream.Channel) *protocol.Failure {
+	hasGateKey := e.KeyName != ""
+	if !e.Protect || hasGateKey || !inference.Unguarded(req.Method, req.URL.Path) {
+		return nil
+	}
+	status, _, err := channel(req).Do(req.Context(), upstream.RenderTimeout, http.MethodGet, "/v1/models", nil)
+	if err != nil {
+		return protocol.UnavailableIf(true, "cannot check the API key: "+err.Error())
+	}
+	if status == http.StatusUnauthorized {
+		return e.Unauthorized()
+	}
+	return nil
+}
+
+// CheckCrashes refuses a request that has crashed three servers. Otherwise it adds the request's
+// digest to toGate, the headers of an attempt at another gate. toGate is nil for a local attempt.
+func (e *Exchange) CheckCrashes(toGate http.Header) *protocol.Failure {
+	if e.Digest == "" {
+		return nil // the request cannot crash a server
+	}
+	record := e.Config.Suspects.Get(e.Digest, time.Now())
+	if !record.Refused {
+		if toGate != nil {
+			toGate.Set(protocol.HeaderDigest, e.Digest+";"+strconv.Itoa(int(record.Level())))
+		}
+		return nil
+	}
+
+	// Another member's gate gets the record, so that it can refuse the client itself.
+	if e.Trusted() {
+		refusal := protocol.RefusedSuspect + record.Encode(time.Now())
+		return protocol.Refuse(refusal, "the request has crashed model servers")
+	}
+	return e.Reject("crash", &protocol.Failure{
+		Status: http.StatusBadRequest,
+		Code:   "request_crashes_server",
+		Reason: fmt.Sprintf(
+			"this request has crashed the model server three times, and is refused for another %v: "+
+				"change it, or have the operator check the server's logs",
+			time.Until(record.Expires).Round(time.Second)),
+	})
+}
+
+// MaxKept returns how full the gate's buffer may get with the request's body. On a route with
+// client limits, half of the buffer is reserved for clients with few requests in progress.
+func (e *Exchange) MaxKept() int64 {
+	const fewRequests = 16
+	if e.Client != nil && e.Client.Running() > fewRequests {
+		return e.Config.Limits.KeptBytes / 2
+	}
+	return e.Config.Limits.KeptBytes
+}

@@ -1,0 +1,314 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package proxy
+
+import (
+	"crypto/hmac"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/hastate/hastate/internal/gate/buffer"
+	"github.com/hastate/hastate/internal/gate/exchange"
+	"github.com/hastate/hastate/internal/gate/inference"
+	"github.com/hastate/hastate/internal/gate/protocol"
+	"github.com/hastate/hastate/internal/gate/responses"
+	"github.com/hastate/hastate/internal/gate/routing"
+)
+
+// An application gate's pass lets it ask for reports and name the server of a request. A member
+// checks everything else about the request like a client's. For limits, see app_keys.go.
+
+// maxAppText bounds the names that an application gate chooses.
+const maxAppText = 64
+
+// shorten cuts a name that is not trusted to maxAppText bytes.
+func shorten(text string) string { return text[:min(len(text), maxAppText)] }
+
+// appRequest is what a request from an application gate says about itself.
+type appRequest struct {
+	// name identifies the process among the gates that share a server. Only the certificate in it
+	// is verified.
+	name string
+	// group is the one that the application gate's routes have selected.
+	group string
+	// alias is the model that the client named, if the application gate has renamed it.
+	alias string
+	// relay is protocol.RelayRequest or a step of the response store. It is empty if the
+	// application gate has chosen the local server.
+	relay string
+	// counted are the values of protocol.HeaderCounted.
+	counted []string
+	// refusal is set if the pass is not accepted.
+	refusal *protocol.Failure
+	// support is set for a request that a gate needs in order to serve another: see detectSupport.
+	support bool
+}
+
+// isSupport reports whether the request is a support request of an application gate.
+func (call *request) isSupport() bool { return call.app != nil && call.app.support }
+
+// hasAppAlias reports whether an application gate has renamed the request's model.
+func (call *request) hasAppAlias() bool { return call.app != nil && call.app.alias != "" }
+
+// appRequestOf returns nil unless r has an application gate's pass. It verifies the pass, and
+// restores the path that the client asked for.
+func appRequestOf(cfg *Config, ownPass string, r *http.Request) *appRequest {
+	header := r.Header
+	pass := header.Get(protocol.HeaderPass)
+	claim, isAppPass := strings.CutPrefix(pass, protocol.AppPrefix)
+	if !isAppPass {
+		return nil
+	}
+
+	// The claim is CERTIFICATE/EXPIRY/MAC. Derive the pass for that certificate and expiry from
+	// this gate's secret, which changes when the node restarts.
+	certificate, rest, _ := strings.Cut(claim, "/")
+	expiryText, _, _ := strings.Cut(rest, "/")
+	expires, _ := strconv.ParseInt(expiryText, 10, 64) // a malformed one fails the comparison below
+	expectedPass := protocol.AppPass(ownPass, certificate, expires)
+
+	app := &appRequest{
+		name:    protocol.AppPrefix + certificate + "/" + shorten(header.Get(protocol.HeaderOrigin)),
+		group:   header.Get(protocol.HeaderGroup),
+		alias:   header.Get(protocol.HeaderAlias),
+		relay:   header.Get(protocol.HeaderRelay),
+		counted: header.Values(protocol.HeaderCounted),
+	}
+	switch {
+	case !hmac.Equal([]byte(pass), []byte(expectedPass)):
+		app.refusal = protocol.Refuse(protocol.RefusedPass,
+			"node "+cfg.Node+" has restarted since the application gate got its pass")
+	case time.Now().Unix() > expires: // its host may have slept; its next table has a new pass
+		app.refusal = protocol.Refuse(protocol.RefusedPass,
+			"the application gate's pass has expired: check its certificate and its log")
+	case cfg.Revoked != nil && cfg.Revoked(certificate):
+		app.refusal = &protocol.Failure{
+			Status: http.StatusForbidden,
+			Final:  true,
+			Reason: "the application gate's certificate " + certificate + " is revoked",
+		}
+	}
+
+	restorePrefix(r)
+	return app
+}
+
+// restorePrefix puts back the path prefix that an application gate has stripped, so that this gate
+// finds the same route.
+func restorePrefix(r *http.Request) {
+	prefix := strings.TrimSuffix(r.Header.Get(protocol.HeaderPrefix), "/")
+	if !strings.HasPrefix(prefix, "/") {
+		return
+	}
+	r.URL.Path = prefix + r.URL.Path
+	if r.URL.RawPath != "" {
+		prefixURL := url.URL{Path: prefix}
+		r.URL.RawPath = prefixURL.EscapedPath() + r.URL.RawPath
+	}
+}
+
+// supportRequests are what a gate asks a server in order to check it, or to continue a response.
+var supportRequests, _ = inference.Parse(
+	"GET /health",
+	"GET /health_generate",
+	"GET /v1/models",
+	"GET /models",
+	"GET /api/tags",
+	"POST /tokenize",
+	"POST /detokenize",
+	"POST /chat_tokenize",
+	"POST /apply-template",
+	"POST /v1/messages/count_tokens",
+)
+
+// supportLimits replace a route's client limits for support requests, of which one response may
+// need a dozen.
+func supportLimits(route *ClientLimits) *ClientLimits {
+	return &ClientLimits{Key: route.Key, Rate: "100/s", Burst: 1000, Concurrent: 256}
+}
+
+// detectSupport reports whether an application gate's request is a support request: one that
+// generates no output that a client could use.
+func (c *checker) detectSupport() (bool, *protocol.Failure) {
+	call := c.call
+	isPost := c.r.Method == http.MethodPost
+
+	// The steps of the response store run no model.
+	if step := call.app.relay; step == responses.StepBegin || step == responses.StepCommit {
+		atStorePath := call.Info.CleanPath == "/v1/responses" || call.Info.CleanPath == "/responses"
+		if c.responses == nil || !isPost || !atStorePath {
+			return false, c.routesDiffer("stores no responses at this path")
+		}
+		return true, nil
+	}
+
+	// Ollama renders a prompt at its chat path, so only the body shows what the request is.
+	smallBody := call.Length > 0 && call.Length <= buffer.SmallBody
+	if isPost && call.Info.ServerPath == "/api/chat" && smallBody {
+		if failure := c.readBody(nil); failure != nil {
+			return false, failure
+		}
+		body, _ := call.Body.Whole(call.Length)
+		return isRenderOnly(body), nil
+	}
+
+	// Any other request is known by its path.
+	return c.r.Method != http.MethodOptions && supportRequests.Matches(c.r.Method, call.Info.ServerPath), nil
+}
+
+// isRenderOnly reports whether an Ollama chat request only renders its prompt. It must also ask for
+// just one token, in case the server ignores that option. The function uses encoding/json, as
+// Ollama does, so that both read the body alike.
+func isRenderOnly(body []byte) bool {
+	var chat struct {
+		RenderOnly bool           `json:"_debug_render_only"`
+		Options    map[string]any `json:"options"`
+	}
+	if err := json.Unmarshal(body, &chat); err != nil {
+		return false
+	}
+	return chat.RenderOnly && chat.Options["num_predict"] == 1.0
+}
+
+// routeLikeApp is routeByModel for an application gate's request. It also checks that this gate's
+// routes lead to the same group as that gate's.
+func (c *checker) routeLikeApp() *protocol.Failure {
+	call := c.call
+	app := call.app
+
+	// If the application gate has renamed the model, the alias selects the route. renameModel then
+	// enforces that route's model.
+	i := routeFor(call.byModel, app.alias)
+	renames := func(route Route) bool {
+		return route.ServedModel != "" || c.shared.Cluster.Kind(route.Group).NamesItsModel
+	}
+	aliasHasRoute := app.alias != "" && i >= 0 && renames(call.byModel[i])
+	if aliasHasRoute {
+		call.setRoute(call.byModel[i], c.r)
+		call.Alias = app.alias
+	} else if failure := c.routeByModel(); failure != nil {
+		return failure
+	}
+
+	support, failure := c.detectSupport()
+	if failure != nil {
+		return failure
+	}
+	app.support = support
+	if app.group != "" && call.Group != app.group {
+		c.defaultToKeyGroup() // the application gate has done so too
+	}
+
+	// If the two gates disagree about the group, only a request that any group may get, or a
+	// follow-up to a client's request, may still go to the application gate's.
+	if app.group != "" && call.Group != app.group && !c.routeLikeSearch() {
+		if allowed := c.routeFollowUp(); !allowed {
+			return c.routesDiffer(fmt.Sprintf("routes the request to group %q", call.Group))
+		}
+	}
+
+	// An application gate that chooses the server merges the lists of models and restores the alias
+	// itself, so this gate must do neither.
+	if call.Role == exchange.App {
+		call.byModel = nil
+		call.Alias = ""
+	}
+	return nil
+}
+
+// routeFollowUp routes a support request, or one that continues a lost response. It must go to the
+// same group as the client's request, but has another path, which may match another group's route.
+// The function gives it a route to the application gate's group, and reports whether it may go
+// there.
+func (c *checker) routeFollowUp() bool {
+	call := c.call
+	support := call.app.support
+	atContinuationPath := call.Info.ServerPath == "/v1/completions" || call.Info.ServerPath == "/v1/chat/completions"
+	host := routing.HostOf(c.r.Host)
+
+	for _, route := range c.cfg.allRoutes() {
+		// Look for a route that the client's request can have taken. One that strips its path is
+		// no candidate, because its follow-ups carry the prefix and match it as usual.
+		if route.Group != call.app.group || !fitsHost(route.Host, host) || route.StripPath {
+			continue
+		}
+		continuesChat := atContinuationPath && route.selectsChatByPath()
+		if !support && !continuesChat {
+			continue
+		}
+
+		route.Protect = route.Protect || c.cfg.Protect
+		call.setRoute(route, c.r)
+
+		// A follow-up must not open a group that the routes keep clients from.
+		clientsReachGroup := slices.Contains(c.Groups(), route.Group)
+		return clientsReachGroup && (support || call.Info.Generates)
+	}
+	return false
+}
+
+// selectsChatByPath reports whether a route takes the requests of a chat API by their path,
+// whatever their model.
+func (r Route) selectsChatByPath() bool {
+	if r.Model != "" || r.Path == "" {
+		return false
+	}
+	return fitsPath(r.Path, "/v1/chat/completions") ||
+		fitsPath(r.Path, "/v1/responses") ||
+		fitsPath(r.Path, "/v1/messages")
+}
+
+// routesDiffer returns a failure that the application gate retries: another member may agree with
+// its routes, and this one may in a moment. what says what this node does differently.
+func (c *checker) routesDiffer(what string) *protocol.Failure {
+	return unavailable("node " + c.cfg.Node + " " + what +
+		", unlike the member whose routes the application gate has: give all nodes the same gate settings")
+}
+
+// checkTarget reads how an application gate wants the local server to be used, and allows only what
+// the route does. Without a lease, that is no more than this gate would do for a client.
+func (c *checker) checkTarget() *protocol.Failure {
+	call := c.call
+	header := c.r.Header
+	poolServesAdapters := c.client.Mixed(call.Group) // a function, or nil without a pool
+	hasPool := poolServesAdapters != nil
+	stateless := call.Info.Stateless && !call.Info.Pinned
+	mayFallBack := stateless && call.Fallback != nil && slices.Contains(call.Fallback.Targets, FallbackStandby)
+
+	// Take the sender's wishes from the headers, but its name from its pass.
+	call.From = senderOf(header)
+	call.From.Origin = call.app.name
+	call.From.Resends = header.Get(protocol.HeaderLastTry) == ""
+	call.MayDetach = mayFallBack && header.Get(protocol.HeaderDetach) != ""
+	placement := call.From.Placement
+
+	// A request without a placement is not balanced. It must run under the lease, unless the route
+	// also uses servers that have none: for reads, for sessions, as a fallback or in a pool.
+	if placement == nil {
+		leased := call.From.Epoch != 0
+		asFallback := mayFallBack && call.From.AsFallback
+		supportNeedsNoLease := call.app.support && (hasPool || call.Fallback != nil)
+		spread := call.Info.Session && call.Balance != ""
+		if leased || call.Standbys || spread || asFallback || supportNeedsNoLease {
+			return nil
+		}
+	}
+
+	// Any other request is treated as balanced: the route must allow that, and the server's limits
+	// apply.
+	if !stateless || call.Balance == "" {
+		failure := c.routesDiffer(protocol.ReasonPrimaryOnly)
+		failure.Kind = protocol.KindPrimaryOnly
+		return failure
+	}
+	if placement != nil {
+		placement.Conversation = shorten(placement.Conversation)
+	}
+	return c.server.Server(call.Group).LimitApp(call.Exchange, poolServesAdapters)
+}

@@ -1,0 +1,280 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package proxy
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+
+	"github.com/hastate/hastate/internal/gate/buffer"
+	"github.com/hastate/hastate/internal/gate/exchange"
+	"github.com/hastate/hastate/internal/gate/protocol"
+	"github.com/hastate/hastate/internal/gate/reqinfo"
+)
+
+// readBody buffers and decompresses the request's body, and sets c.fields and c.unreadable. Several
+// checks may call it. If the body is too large for the buffer, it reads on only while needsMore
+// returns true; a nil needsMore wants no part of such a body.
+func (c *checker) readBody(needsMore func() bool) *protocol.Failure {
+	call := c.call
+	compressed := c.compressed()
+	c.openBody()
+
+	// Read what fits.
+	if compressed {
+		needsMore = nil // a part of a compressed body shows nothing
+	}
+	call.fillBody(needsMore)
+	if call.Body.BytesRead > 0 {
+		call.Upload.Expects = false // net/http has sent 100 Continue at the first read
+	}
+	if failure := call.uploadFailure(); failure != nil {
+		return failure
+	}
+	if call.Body.Ended.Load() {
+		call.Length = call.Body.SentLength() // a chunked body now has a known length too
+	}
+
+	// If unreadable is set, an earlier call has already failed to decompress it.
+	if compressed && c.unreadable == nil {
+		if failure := c.decompress(); failure != nil {
+			return failure
+		}
+	}
+
+	// Python servers read JSON in UTF-16 and UTF-32, but the scanner does not.
+	isJSON := call.Info.Dialect != nil || strings.Contains(c.r.Header.Get("Content-Type"), "json")
+	if isJSON && c.fields.Wide() {
+		c.unreadable = &protocol.Failure{
+			Status: http.StatusBadRequest,
+			Reason: "the request body must be JSON in UTF-8",
+		}
+	}
+	return nil
+}
+
+// compressed reports whether the body is compressed as a whole, which only the client's own can be.
+// gRPC has messages, which the gate neither decompresses nor scans.
+func (c *checker) compressed() bool {
+	return !c.call.bodyReplaced && !c.call.GRPC && reqinfo.Encoding(c.r.Header) != ""
+}
+
+// openBody sets up the buffer and c.fields, unless that was done. It reads nothing.
+func (c *checker) openBody() {
+	call := c.call
+	if call.Body != nil {
+		return
+	}
+	c.resetFields()
+	source := io.Reader(newUpload(c.r, call))
+	plain := !c.compressed() && !call.GRPC // a compressed body is scanned when it is decompressed
+	if plain {
+		source = c.scanned(source)
+	}
+	call.Body = c.newBody(source, call.Length)
+	call.Body.Frugal = plain && call.frugal()
+}
+
+// resetFields starts the scan of a new body.
+func (c *checker) resetFields() { c.fields = reqinfo.NewFields(c.r.Header.Get("Content-Type")) }
+
+// fillBody reads the body into memory until it ends or the buffer's limits are reached. For a body
+// that is known not to fit, the buffer grows only while needsMore returns true. That may be nil.
+func (call *request) fillBody(needsMore func() bool) {
+	body := call.Body
+	for !body.Spooled() {
+		bufferFull := len(body.Kept) == cap(body.Kept)
+		tooLarge := bufferFull && call.Length >= 0 && !body.Fits(call.Length)
+		if tooLarge && (needsMore == nil || !needsMore()) {
+			return
+		}
+		if !body.ReadMore() {
+			return
+		}
+	}
+}
+
+// uploadFailure returns why reading the body has failed, or nil.
+func (call *request) uploadFailure() *protocol.Failure {
+	body := call.Body
+	switch {
+	case call.Slow.Load():
+		return &protocol.Failure{Status: http.StatusRequestTimeout, Reason: exchange.ErrSlow.Error()}
+	case body.Exceeded():
+		return call.TooLarge()
+	case body.Refusal.Load() != nil:
+		return body.Refusal.Load()
+	case body.Broken():
+		return &protocol.Failure{Status: http.StatusBadRequest, Reason: "the request body is truncated or malformed"}
+	}
+	return nil
+}
+
+// newBody returns a buffer for a body that the checks read. length is -1 if it is unknown.
+func (c *checker) newBody(source io.Reader, length int64) *buffer.Body {
+	call := c.call
+	return &buffer.Body{
+		Source:   source,
+		Length:   length,
+		MaxBody:  c.cfg.Limits.KeptBody,
+		MaxInUse: call.MaxKept(),
+		InUse:    &c.shared.Kept,
+		Floor:    buffer.SmallBody,
+		Lent:     true,
+	}
+}
+
+// decompress replaces a compressed body with its content, which the model server then gets too. It
+// returns a failure if that content is empty or the scanner refuses it. If the content cannot be
+// read, it only sets c.unreadable, because the request may still be forwarded as it is.
+func (c *checker) decompress() *protocol.Failure {
+	call := c.call
+	compressed, whole := call.Body.Whole(call.Length)
+	alreadyTried := call.Trusted() // a member forwards a compressed body only if it failed at this
+	if !whole || alreadyTried {
+		c.unreadable = c.notBuffered(call.Body, "a compressed request")
+		return nil
+	}
+
+	const unknownLength = -1
+	content := c.newBody(nil, unknownLength)
+	err := reqinfo.Decompress(reqinfo.Encoding(c.r.Header), compressed, func(decoder io.Reader) {
+		content.Source = c.scanned(decoder)
+		content.ReadAll()
+		content.Source = nil // frees the decoder
+	})
+	if content.Ended.Load() && content.BytesRead > 0 {
+		call.replaceBody(content)
+		return nil
+	}
+
+	// Forget what was decompressed, and say why that failed.
+	content.Release()
+	c.resetFields()
+	switch {
+	case content.Refusal.Load() != nil:
+		return content.Refusal.Load()
+	case content.Ended.Load():
+		return protocol.BadRequest(errors.New("the compressed request body is empty"))
+	case errors.Is(err, reqinfo.ErrEncoding):
+		c.unreadable = &protocol.Failure{Status: http.StatusUnsupportedMediaType, Reason: err.Error()}
+	case err != nil || content.Broken():
+		c.unreadable = &protocol.Failure{
+			Status: http.StatusBadRequest,
+			Reason: "the request body does not match its Content-Encoding",
+		}
+	default:
+		c.unreadable = c.notBuffered(content, "the content of a compressed request")
+	}
+	return nil
+}
+
+// replaceBody makes the gate send body, which is whole and not compressed, in place of the
+// client's.
+func (call *request) replaceBody(body *buffer.Body) {
+	if call.MayReroute && !call.bodyReplaced {
+		call.originalBody, _ = call.Body.Whole(call.Length) // only a whole body is replaced
+	}
+	call.Body.Close()
+	call.Body = body
+	call.Length = body.BytesRead
+	call.bodyReplaced = true
+}
+
+// replaceAndScan is replaceBody for a check. It scans the new body, because later checks use the
+// offsets of its fields.
+func (c *checker) replaceAndScan(data []byte) *protocol.Failure {
+	call := c.call
+	body := buffer.Whole(data, &c.shared.Kept)
+	body.Once = call.Body.Once
+	call.replaceBody(body)
+
+	c.resetFields()
+	if err := c.fields.Scan(data); err != nil {
+		return protocol.BadRequest(err)
+	}
+	return nil
+}
+
+// setBodyHeaders makes the headers of an outgoing request match a body that the gate has buffered
+// or replaced.
+func (call *request) setBodyHeaders(out *http.Request) {
+	// Drop what described the client's bytes.
+	if call.bodyReplaced {
+		out.Trailer = nil
+		out.Header.Del("Content-Digest")
+		out.Header.Del("Content-Md5")
+		for _, name := range reqinfo.EncodingHeaders {
+			out.Header.Del(name)
+		}
+	}
+
+	// Send a known length in place of chunks, unless trailers need those.
+	if call.Length > 0 && len(out.Trailer) == 0 && !call.GRPC {
+		out.ContentLength = call.Length
+		out.TransferEncoding = nil
+	}
+}
+
+// notBuffered refuses a request that the gate must read to its end, and could not. Either the body
+// can never fit, or the buffer is full for now. what names the request in the message.
+func (c *checker) notBuffered(body *buffer.Body, what string) *protocol.Failure {
+	limit := min(body.MaxBody, c.cfg.Limits.KeptBytes)
+	leastLength := max(body.Length, body.BytesRead+1) // at least one byte is still unread
+	if leastLength <= limit {
+		return buffer.Full()
+	}
+	return &protocol.Failure{
+		Status: http.StatusRequestEntityTooLarge,
+		Reason: fmt.Sprintf("%s must not exceed %d bytes (see kept_body and kept_bytes in gate.limits)", what, limit),
+	}
+}
+
+// scanned returns a reader that passes a body through the scanner of the current fields.
+func (c *checker) scanned(source io.Reader) io.Reader {
+	return &scannedBody{source: source, checker: c, fields: c.fields}
+}
+
+// scannedBody scans a body as it is read. That goes on if the gate forwards the body before it has
+// all of it: a refusal then aborts the upload, so that the server never has the whole request.
+type scannedBody struct {
+	source  io.Reader
+	checker *checker
+	// fields is nil once scanning has stopped.
+	fields *reqinfo.Fields
+}
+
+// Read implements io.Reader.
+func (s *scannedBody) Read(p []byte) (int, error) {
+	n, err := s.source.Read(p)
+	if s.fields == nil {
+		return n, err
+	}
+	refusal := s.fields.Scan(p[:n])
+	if check := s.checker.checkLateHint; check != nil {
+		if failure := check(); failure != nil {
+			return 0, failure
+		}
+	}
+	if refusal == nil {
+		return n, err
+	}
+
+	call := s.checker.call
+	switch {
+	case call.Trusted() || s.checker.tolerant:
+		// The server may have any API, or a member has let this body pass and would only send it
+		// again after a refusal. So forward it, and stop scanning.
+		s.checker.unreadable = protocol.BadRequest(refusal)
+		s.fields = nil
+		return n, err
+	case errors.Is(refusal, reqinfo.ErrLateReference):
+		// The ID of a stored response came after the part that checkPrevious could buffer.
+		return 0, s.checker.notBuffered(call.Body, "a request that names a stored response")
+	default:
+		return 0, protocol.BadRequest(refusal)
+	}
+}

@@ -1,0 +1,41 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package proxy
+
+import (
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/hastate/hastate/internal/gate/inference"
+	"github.com/hastate/hastate/internal/gate/protocol"
+)
+
+// jobPatience is how long a job counts as open after the last request about it.
+const jobPatience = 30 * time.Second
+
+// noteJob records a request that creates a job, such as POST /jobs, or asks about one, such as
+// GET /jobs/ID. A job runs without a request, so its client's polls are all that shows it.
+func (c *checker) noteJob() *protocol.Failure {
+	call := c.call
+	path := call.Info.ServerPath
+	if len(c.cfg.Instances) == 0 || call.Info.Stateless || call.Info.HealthCheck {
+		return nil
+	}
+	if c.r.Method == http.MethodPost {
+		path = strings.TrimSuffix(path, "/") + "/id"
+	} else if c.r.Method != http.MethodGet {
+		return nil
+	}
+	if inference.Job(http.MethodGet, path) || c.own.all.MatchesByWildcard(http.MethodGet, path) {
+		c.lastJob.Store(call.Group, time.Now())
+	}
+	return nil
+}
+
+// HasOpenJobs reports whether a client has recently created a job of a group through this gate, or
+// has asked about one.
+func (r *Reloader) HasOpenJobs(group string) bool {
+	last, ok := r.gate.lastJob.Load(group)
+	return ok && time.Since(last.(time.Time)) < jobPatience
+}

@@ -1,0 +1,106 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package proxy
+
+import (
+	"bufio"
+	"bytes"
+	"time"
+
+	"github.com/hastate/hastate/internal/gate/inference"
+	"github.com/hastate/hastate/internal/gate/protocol"
+)
+
+// unaryTimeout is how long a gRPC client may pause before or after its first message. A unary call
+// has no such pause.
+const unaryTimeout = 250 * time.Millisecond
+
+// detectSession recognizes a WebSocket or a gRPC stream that has all of its state in its
+// connection. Any server may take it, but it never runs twice.
+func (c *checker) detectSession() *protocol.Failure {
+	call := c.call
+	info := &call.Info
+	if !call.GRPC && !isUpgrade(c.r) {
+		return nil
+	}
+
+	switch {
+	case info.DeclaredStateless:
+		// The user's gRPC method may be of either kind. Another gate balances only unary calls.
+		unary := call.GRPC && (c.r.Header.Get(protocol.HeaderBalance) != "" || c.isUnary())
+		if !unary {
+			info.SetSession()
+			info.NeedsEngine = false // a client's pause would look like a hang
+		}
+	case call.runsOnce || call.Balance == "" || !inference.Session(c.r.Method, info.ServerPath):
+		// It goes to the primary.
+	case call.GRPC && c.shared.IsApp && len(c.cfg.Groups) == 0:
+		// The members may be of release 0.5.0, which accepts the stream only at the primary.
+	case call.GRPC && bytes.Contains(c.messageStart(), []byte("sequence_id")):
+		// A Triton sequence may go on in other calls, which go to the primary.
+	default:
+		info.SetSession()
+	}
+	return nil
+}
+
+// isUnary buffers the first message of a gRPC call, and reports whether the request may end there.
+func (c *checker) isUnary() bool {
+	call := c.call
+	c.openBody()
+	body := call.Body
+	source := &lookahead{buffered: bufio.NewReader(body.Source)}
+	body.Source = source
+
+	header, arrived := source.peek(grpcHeaderBytes)
+	if !arrived || len(header) < grpcHeaderBytes {
+		return arrived
+	}
+	end := grpcHeaderBytes + messageLength(header)
+	for body.BytesRead < end {
+		if !body.ReadMore() {
+			return true // inspect deals with a message that is truncated or too large
+		}
+	}
+	if body.BytesRead > end {
+		return false
+	}
+	next, arrived := source.peek(1)
+	return arrived && len(next) == 0
+}
+
+// lookahead is a request body whose next bytes can be awaited with a timeout.
+type lookahead struct {
+	buffered *bufio.Reader
+	// peeked is closed when the latest peek is done with buffered. It is nil before the first.
+	peeked chan struct{}
+}
+
+// peek returns the next n bytes, or fewer at the end of the body. If they have not arrived within
+// unaryTimeout, it must not be called again.
+func (l *lookahead) peek(n int) (_ []byte, arrived bool) {
+	var next []byte
+	peeked := make(chan struct{})
+	l.peeked = peeked
+	go func() { // it ends with the request at the latest
+		defer close(peeked)
+		next, _ = l.buffered.Peek(n) // HTTP/2 repeats an error at the next read
+	}()
+
+	timeout := time.NewTimer(unaryTimeout)
+	defer timeout.Stop()
+	select {
+	case <-peeked:
+		return next, true
+	case <-timeout.C:
+		return nil, false
+	}
+}
+
+// Read implements io.Reader.
+func (l *lookahead) Read(p []byte) (int, error) {
+	if l.peeked != nil {
+		<-l.peeked
+	}
+	return l.buffered.Read(p)
+}

@@ -1,0 +1,52 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package proxy
+
+import (
+	"net/http"
+
+	"github.com/hastate/hastate/internal/gate/downstream"
+	"github.com/hastate/hastate/internal/gate/exchange"
+	"github.com/hastate/hastate/internal/gate/inference"
+	"github.com/hastate/hastate/internal/gate/protocol"
+	"github.com/hastate/hastate/internal/gate/traffic"
+)
+
+// mustShed reports whether the gate is too short of CPU for a request. A health check still passes,
+// or a load balancer would move all of the load to the next gate.
+func (g *Gate) mustShed(r *http.Request) bool {
+	return g.shared.Pacer.Backlog.IsFull() && !inference.HealthCheck(r.Method, r.URL.Path)
+}
+
+// shed refuses such a request. Each refusal takes time from the requests that are served, so it is
+// not routed, traced or logged, and is counted without a group or a key.
+func (g *Gate) shed(w http.ResponseWriter, r *http.Request, role exchange.Role) {
+	name := "the gate of node " + g.cfg.Node
+	if g.shared.IsApp {
+		name = "the application gate"
+	}
+	failure := protocol.Overloaded(name)
+	g.shared.Rejections.Add(1, "", traffic.RefusedOverload)
+
+	// net/http reads a small body itself. A close with the rest of a larger one unread could discard
+	// the response.
+	if conn := downstream.ConnOf(r); conn != nil && r.ProtoMajor == 1 && isUploadLength(r.ContentLength) {
+		w.Header().Set("Connection", "close")
+		conn.Linger(g.cfg.Limits.Slow)
+	}
+
+	if role == exchange.Member || role == exchange.App {
+		failure.Write(w)
+		return
+	}
+	call := &request{Exchange: &exchange.Exchange{GRPC: isGRPC(r)}}
+	call.setFailureHeaders(w.Header(), failure)
+	allowOrigin(w.Header(), r)
+	writeFailure(w, r, call, failure)
+
+	if role == exchange.Client {
+		const isWork = true
+		g.shared.Traffic.CountEnding(traffic.Ending{Outcome: traffic.Refused, Reason: traffic.RefusedOverload}, isWork)
+		g.metrics.outcomes.Add(1, "", "", traffic.Refused, traffic.RefusedOverload)
+	}
+}

@@ -1,0 +1,102 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package proxy
+
+import (
+	"errors"
+	"io"
+	"net/http"
+	"net/http/httptrace"
+	"net/textproto"
+	"os"
+	"time"
+
+	"github.com/hastate/hastate/internal/base/sockets"
+)
+
+// stallTimer bounds single reads or writes of a client, not the time between them.
+type stallTimer struct {
+	limit time.Duration
+	// expire ends the read or write that takes too long.
+	expire func()
+	// timer is nil until the first begin.
+	timer *time.Timer
+}
+
+// begin starts the timer for one read or write.
+func (t *stallTimer) begin() {
+	if t.timer == nil {
+		t.timer = time.AfterFunc(t.limit, t.expire)
+	} else {
+		t.timer.Reset(t.limit)
+	}
+}
+
+// end stops the timer.
+func (t *stallTimer) end() { t.timer.Stop() }
+
+// upload is the body as the client sends it. It times out if the client stalls, but may pause once
+// the response has begun, as in a two-way stream.
+type upload struct {
+	io.ReadCloser
+	call *request
+	// trailer is the request's. net/http fills it at the end of the body.
+	trailer http.Header
+	stall   stallTimer
+}
+
+func newUpload(r *http.Request, call *request) *upload {
+	timeOut := func() {
+		if call.Answered.Load() {
+			return
+		}
+		call.Slow.Store(true)
+		_ = call.reply.control.SetReadDeadline(sockets.Past) // it fails only if the connection is gone
+	}
+	return &upload{
+		ReadCloser: r.Body,
+		call:       call,
+		trailer:    r.Trailer,
+		stall:      stallTimer{limit: call.reply.stall.limit, expire: timeOut},
+	}
+}
+
+// Read implements io.Reader.
+func (u *upload) Read(p []byte) (int, error) {
+	const askForBody = true
+	u.call.Upload.Resolve(askForBody) // sends 100 Continue if the client waits for it
+
+	n, err := u.readWithTimeout(p)
+	if errors.Is(err, io.EOF) {
+		dropReserved(u.trailer) // net/http has just filled it
+	}
+	return n, err
+}
+
+// continueFirst returns out with a hook that sends the client its 100 Continue before the proxy passes
+// on an informational response. Both use the reply's headers, and they run in different goroutines.
+func continueFirst(out *http.Request, call *request) *http.Request {
+	trace := &httptrace.ClientTrace{
+		Got1xxResponse: func(int, textproto.MIMEHeader) error {
+			const askForBody = true
+			call.Upload.Resolve(askForBody)
+			return nil
+		},
+	}
+	return out.WithContext(httptrace.WithClientTrace(out.Context(), trace))
+}
+
+// readWithTimeout fails if the client stalls. gRPC, and a request whose response has begun, may be
+// two-way streams and have no timeout.
+func (u *upload) readWithTimeout(p []byte) (int, error) {
+	if u.call.GRPC || u.call.Answered.Load() {
+		return u.ReadCloser.Read(p)
+	}
+	u.stall.begin()
+	n, err := u.ReadCloser.Read(p)
+	u.stall.end()
+	if u.call.Slow.Load() {
+		return n, os.ErrDeadlineExceeded
+	}
+	return n, err
+}

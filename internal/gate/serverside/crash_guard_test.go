@@ -1,0 +1,280 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package serverside_test
+
+import (
+	"context"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hastate/hastate/internal/gate/balance"
+	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/testutil/gatetest"
+	"github.com/hastate/hastate/internal/testutil/wait"
+)
+
+// crashingPool has servers that drop a request with "poison", and then fail their next health
+// check.
+type crashingPool struct {
+	nodes   []*gatetest.Node
+	crashes atomic.Int64
+	// cured makes the poison harmless, and hold is called while a server runs a request.
+	cured atomic.Bool
+	hold  atomic.Pointer[func(*http.Request)]
+	down  sync.Map
+}
+
+func newCrashingPool(t *testing.T, change ...func(*proxy.Config)) *crashingPool {
+	t.Helper()
+	p := &crashingPool{}
+	p.nodes = gatetest.NewPool(t, proxy.BalanceSpread, func(id string, w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		if strings.Contains(string(body), "poison") && !p.cured.Load() {
+			for _, n := range p.nodes { // real servers crash more slowly than records spread
+				n.ServerSide.AwaitCrashChecks()
+			}
+			p.crashes.Add(1)
+			p.down.Store(id, true)
+			panic(http.ErrAbortHandler)
+		}
+		if strings.HasPrefix(r.URL.Path, "/health") {
+			if _, crashed := p.down.Load(id); crashed && !p.cured.Load() {
+				w.WriteHeader(http.StatusServiceUnavailable)
+			}
+		} else if hold := p.hold.Load(); hold != nil {
+			(*hold)(r)
+		}
+	}, append(change, gatetest.WithKeys(t), holdBriefly)...)
+	return p
+}
+
+func holdBriefly(c *proxy.Config) { c.Limits.HoldTime = 5 * time.Second }
+
+func (p *crashingPool) send(t *testing.T, entry *gatetest.Node, body string, status int, want string, crashes int64) {
+	t.Helper()
+	res, text := gatetest.Ask(t, entry, "POST", gatetest.ChatPath, body, "X-Api-Key", "k1")
+	gatetest.Until(t, gatetest.Equals("requests", entry.Requests, 0))
+	if res.StatusCode != status || !strings.Contains(text, want) || p.crashes.Load() != crashes {
+		t.Fatalf("%d %s after %d crashes, want %d %s after %d",
+			res.StatusCode, text, p.crashes.Load(), status, want, crashes)
+	}
+}
+
+// restart brings all servers back, after the gates have recorded their crashes.
+func (p *crashingPool) restart() {
+	for _, n := range p.nodes {
+		n.ServerSide.AwaitCrashChecks()
+		n.Server().EndCrashGrace()
+	}
+	p.down.Clear()
+}
+
+func (p *crashingPool) witness(t *testing.T, id string) *gatetest.Node {
+	t.Helper()
+	n := p.nodes[0].World.Add(id, nil, gatetest.WithKeys(t), holdBriefly, func(c *proxy.Config) {
+		c.Balance = proxy.BalanceSpread
+		gatetest.SetProbeTimeout(c, gatetest.Patience)
+	})
+	gatetest.UntilReports(t, n, 3, func(balance.Server) bool { return true })
+	return n
+}
+
+func (p *crashingPool) warnings() (lines []string) {
+	for _, n := range p.nodes {
+		lines = append(lines, n.Gate.Warnings()...)
+	}
+	return lines
+}
+
+func TestCrashGuard_RefusesAfterTheThirdCrashAtAnyGate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newCrashingPool(t)
+		first := p.witness(t, "w1")
+		p.send(t, first, gatetest.Poison, http.StatusServiceUnavailable, "", 3)
+		p.restart()
+		for _, entry := range []*gatetest.Node{first, p.witness(t, "w2"), p.nodes[0]} {
+			p.send(t, entry, gatetest.Poison, http.StatusBadRequest, "request_crashes_server", 3)
+			p.send(t, entry, `{"messages":[]}`, http.StatusOK, "", 3)
+		}
+		got := strings.Join(p.warnings(), "\n")
+		if !strings.Contains(got, `key "web" that crashed three`) || strings.Contains(got, "secret") {
+			t.Errorf("warnings: %s", got)
+		}
+	})
+}
+
+// The third crash comes in the suspect's turn, so it does not matter what else the servers have.
+func TestCrashGuard_SinglesOutARequestOnBusyServers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newCrashingPool(t)
+		ctx, leave := context.WithCancel(t.Context())
+		others, arrived := gatetest.NewSenders(t), make(chan struct{}, 100)
+		defer others.Wait()
+		defer leave()
+		p.hold.Store(new(func(r *http.Request) {
+			if r.URL.Path == "/v1/embeddings" {
+				arrived <- struct{}{}
+				<-r.Context().Done()
+			}
+		}))
+		for range p.nodes {
+			others.Send(ctx, p.nodes[0], "k1", "{}")
+			<-arrived
+		}
+		entry := p.witness(t, "w1")
+		p.send(t, entry, gatetest.Poison, http.StatusServiceUnavailable, "", 3)
+		p.restart()
+		p.send(t, entry, gatetest.Poison, http.StatusBadRequest, "request_crashes_server", 3)
+	})
+}
+
+func TestCrashGuard_SuspectsStartOneAtATime(t *testing.T) {
+	for name, queued := range map[string]int{"a server with room": 0, "a full server": 1} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var arrived, queue atomic.Int64
+				queue.Store(int64(queued))
+				server := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+					_, _ = io.Copy(io.Discard, r.Body)
+					if r.URL.Path == gatetest.ChatPath {
+						arrived.Add(1)
+						<-r.Context().Done()
+					}
+				})
+				w := gatetest.NewWorld(t)
+				node := w.Add("n1", server, gatetest.InferenceGroup, func(c *proxy.Config) {
+					c.Instances[0].Status = func() proxy.InstanceStatus {
+						return proxy.InstanceStatus{Steps: 7, Queued: int(queue.Load())}
+					}
+				})
+				w.Serve(node, 7)
+				send := func(body string) {
+					gatetest.Visit(t, node).Send(gatetest.RawRequest("POST", gatetest.ChatPath, body))
+					wait.Elapse(100 * time.Millisecond)
+				}
+				want := func(count int) {
+					t.Helper()
+					if got := arrived.Load(); got != int64(count) {
+						t.Fatalf("the server has %d requests, want %d", got, count)
+					}
+				}
+
+				send(gatetest.Poison)
+				node.Server().SuspectAllRequests()
+				send(gatetest.Poison)
+				send(gatetest.Poison)
+				want(2)
+				send("{}") // it is no suspect
+				want(3 - queued)
+
+				wait.Elapse(3 * time.Second) // a turn does not pass in the server's queue
+				want(4 - 2*queued)
+				queue.Store(0)
+				wait.Elapse(5 * time.Second)
+				want(4)
+			})
+		})
+	}
+}
+
+func TestCrashGuard_ARequestThatFindsAServerDeadIsNotBlamed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newCrashingPool(t)
+		for _, n := range p.nodes {
+			n.Server().RenewCrashGrace()
+		}
+		p.send(t, p.nodes[0], `{"not":"poison"}`, http.StatusServiceUnavailable, "", 3)
+		p.restart()
+		p.cured.Store(true)
+		p.send(t, p.nodes[0], `{"not":"poison"}`, http.StatusOK, "", 3)
+	})
+}
+
+func TestCrashGuard_AClientThatLeavesCrashesNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		arrived := make(chan struct{})
+		nodes := gatetest.NewPool(t, proxy.BalanceSpread, func(_ string, _ http.ResponseWriter, r *http.Request) {
+			_, _ = io.Copy(io.Discard, r.Body)
+			if r.URL.Path == "/v1/embeddings" {
+				arrived <- struct{}{}
+				<-r.Context().Done()
+			}
+		})
+		entry, client := nodes[0], &http.Client{
+			Transport: &http.Transport{DialContext: gatetest.DialContext, DisableKeepAlives: true},
+		}
+		for range 20 { // each goes to a random server
+			ctx, cancel := context.WithCancel(t.Context())
+			var clients sync.WaitGroup
+			clients.Go(func() {
+				req, _ := http.NewRequestWithContext(
+					ctx,
+					"POST",
+					"http://"+entry.Address+"/v1/embeddings",
+					strings.NewReader(`{"input":"slow"}`),
+				)
+				if res, err := client.Do(req); err == nil {
+					res.Body.Close()
+					t.Error(res.Status)
+				}
+			})
+			<-arrived
+			cancel()
+			clients.Wait()
+			gatetest.Until(t, gatetest.Equals("requests", entry.Requests, 0))
+			if got := entry.Gate.Warnings(); len(got) > 0 {
+				t.Fatalf("warnings: %q", got)
+			}
+		}
+	})
+}
+
+func TestCrashGuard_WithoutBalancing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := gatetest.NewWorld(t)
+		var crashes, attempts atomic.Int64
+		var down sync.Map
+		var nodes []*gatetest.Node
+		server := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			_, _ = io.Copy(io.Discard, r.Body)
+			address := r.Context().Value(http.LocalAddrContextKey).(net.Addr).String()
+			if r.URL.Path == gatetest.ChatPath {
+				attempts.Add(1)
+				if _, wasDown := down.Swap(address, true); !wasDown {
+					crashes.Add(1)
+				}
+			}
+			if _, crashed := down.Load(address); !crashed {
+				return
+			}
+			if r.URL.Path != gatetest.ChatPath { // a health check has found the crash
+				n := attempts.Load()
+				w.Serve(nodes[n%2], uint64(7+n))
+			}
+			panic(http.ErrAbortHandler)
+		})
+		nodes = []*gatetest.Node{w.Add("n1", server), w.Add("n2", server)}
+		entry := w.Add("n3", nil, gatetest.InferenceGroup, func(c *proxy.Config) { c.Limits.HoldTime = time.Second })
+		w.Serve(nodes[0], 7)
+		w.SetStandbys("n1", "n2")
+		for i := range 3 {
+			down.Clear() // the servers have restarted
+			res, text := gatetest.Ask(t, entry, "POST", gatetest.ChatPath, gatetest.Poison)
+			if crashes.Load() > 3 || (i == 2 && res.StatusCode != http.StatusBadRequest) {
+				t.Fatalf("request %d: %d %s after %d crashes", i, res.StatusCode, text, crashes.Load())
+			}
+			for _, n := range nodes {
+				gatetest.Until(t, gatetest.Equals("requests", n.Requests, 0))
+				n.ServerSide.AwaitCrashChecks()
+				n.Server().EndCrashGrace()
+			}
+		}
+	})
+}

@@ -1,0 +1,91 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package serverside
+
+import (
+	"bytes"
+	"io"
+	"net/http"
+	"time"
+
+	"github.com/hastate/hastate/internal/gate/exchange"
+)
+
+// measure records the server's pace from a response, so that gates can tell if it is much slower
+// than its peers or keeps failing.
+func (v *Visit) measure(res *http.Response) {
+	slots := &v.server.slots
+	info := &v.request.Info
+	now := time.Now()
+	slots.mu.Lock()
+	defer slots.mu.Unlock()
+
+	// Count the failures since the last success.
+	if res.StatusCode == http.StatusInternalServerError && !v.badInput {
+		slots.meter.Failures.Add(now, 0)
+	}
+	if res.StatusCode != http.StatusOK {
+		return
+	}
+	slots.meter.Failures = nil
+
+	// Time a stream by its events, and a response without generated text as a whole. watchAnswer
+	// times other text by its tokens. began is zero if the request may have waited in the server's
+	// queue, and such a response is not timed.
+	if info.Generates && info.Dialect.Frames(res) {
+		exchange.SetReader(res, &pacedStream{Reader: res.Body, slots: slots})
+	} else if !info.Generates && !v.began.IsZero() {
+		slots.meter.Responses.Add(now, now.Sub(v.began))
+	}
+	// A request that generates no text takes a single batch: see adjustWindow.
+	if info.RunsModel && !info.Generates {
+		slots.singleBatch = slots.singleBatch.Add(now)
+	}
+}
+
+// pacedStream measures the wait for a stream's events. The time of a slow client does not count.
+type pacedStream struct {
+	io.Reader
+	slots *slots
+	// waited is the time that the reads of the current sample have taken.
+	waited time.Duration
+	// longest is the longest of those reads.
+	longest time.Duration
+	// events counts the events in the current sample.
+	events int
+}
+
+// Read implements io.Reader.
+func (p *pacedStream) Read(buffer []byte) (int, error) {
+	const (
+		fullSample = 64 // events
+		minSample  = 8  // events, at the end of the stream or after slowSample
+		slowSample = 8 * time.Second
+	)
+	began := time.Now()
+	n, err := p.Reader.Read(buffer)
+	wait := time.Since(began)
+
+	p.waited += wait
+	p.longest = max(p.longest, wait)
+	p.events += bytes.Count(buffer[:n], []byte("}\n")) // each event ends a line of JSON
+
+	isDue := err != nil || p.waited-p.longest >= slowSample
+	if p.events >= fullSample || (isDue && p.events >= minSample) {
+		p.recordSample()
+	}
+	return n, err
+}
+
+// recordSample records the mean time between events, and starts the next sample. It leaves out the
+// longest wait, which is for the queue and the prompt.
+func (p *pacedStream) recordSample() {
+	p.slots.mu.Lock()
+	defer p.slots.mu.Unlock()
+	perEvent := (p.waited - p.longest) / time.Duration(p.events-1)
+	p.slots.meter.Events.Add(time.Now(), perEvent)
+
+	p.waited = 0
+	p.longest = 0
+	p.events = 0
+}

@@ -1,0 +1,198 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package serverside
+
+import (
+	"context"
+	"crypto/tls"
+	"net/http"
+	"sync/atomic"
+	"time"
+
+	"github.com/hastate/hastate/internal/engine/evidence"
+	"github.com/hastate/hastate/internal/engine/kinds"
+	"github.com/hastate/hastate/internal/gate/aborts"
+	"github.com/hastate/hastate/internal/gate/attempts"
+	"github.com/hastate/hastate/internal/gate/balance"
+	"github.com/hastate/hastate/internal/gate/exchange"
+	"github.com/hastate/hastate/internal/gate/routing"
+	"github.com/hastate/hastate/internal/gate/traffic"
+	"github.com/hastate/hastate/internal/gate/upstream"
+	"github.com/hastate/hastate/internal/gate/warm"
+)
+
+// Instance is proxy.Instance, which describes the fields.
+type Instance struct {
+	Group            string
+	Address          string
+	GRPCAddress      string
+	Kind             string
+	TLS              *tls.Config
+	RewriteHost      bool
+	SurvivesDemotion bool
+	Authorization    func() string
+	KeyHeader        func() string
+	Capacity         int
+	Weight           float64
+	Status           func() InstanceStatus
+	Version          func() string
+	LoadedModels     func() []string
+	Lease            func() (epoch uint64, ok bool)
+	Holds            func(epoch uint64) bool
+	AwaitLease       func(ctx context.Context, epoch uint64) bool
+	Ready            func() bool
+	Available        func() bool
+	Warmed           func()
+}
+
+// InstanceStatus is what a node's health checks know about its model server.
+type InstanceStatus struct {
+	// Model is the server's current model version, in the form of proxy.Config.Model.
+	Model string
+	// Failed is set if the server is down or hung.
+	Failed bool
+	// Isolated is set while a drill cuts its node off. Gates then move their balanced requests
+	// away.
+	Isolated bool
+	// Running is the number of running requests that the server itself reports.
+	Running int
+	// Queued is the number of waiting requests that the server itself reports.
+	Queued int
+	// Steps grows with the engine's work. It is 0 if the server does not count that.
+	Steps uint64
+	// Still is how long the server's counters have not changed while it reports requests. It is for
+	// programs that have no Suspicion: from 5 s on, the server counts as stalled.
+	Still time.Duration
+	// Coarse is set if Steps may stay the same while the engine works. Still then does not count.
+	Coarse bool
+	// Incoming is set if a rollout is moving the group to this version.
+	Incoming bool
+	// Reverting is set if a rollout is rolling this version back.
+	Reverting bool
+	// Suspicion is why the health checks have ejected a server that has not failed.
+	Suspicion evidence.Suspicion
+}
+
+// Server is the model server of a group on this node.
+type Server struct {
+	Instance
+	gate *Gate
+	// tally counts requests and failures, for the error rate.
+	tally tally
+	// warming makes warming requests give way to those of clients.
+	warming warm.Standby
+	// slots admits and measures balanced requests.
+	slots slots
+	// aborts detects responses that the server has aborted without saying so.
+	aborts *aborts.Detector
+
+	// keepsRole is set if the node's next process takes up the server's role: see Gate.Quiesce.
+	keepsRole atomic.Bool
+
+	// reportedCapacity is the capacity that the server itself reports, or 0.
+	reportedCapacity atomic.Int64
+	// capacityWanted starts the polling in watchCapacity.
+	capacityWanted chan struct{}
+	// offer is what the server last said that it can serve, or nil.
+	offer atomic.Pointer[balance.Offer]
+	// pooled is set once a gate has balanced over the server.
+	pooled atomic.Bool
+	// storesNothing is set if the server is known to keep no responses.
+	storesNothing atomic.Bool
+	// priorityOrder is nil unless the server has reported one.
+	priorityOrder atomic.Pointer[kinds.PriorityOrder]
+
+	// parts counts the reads of responses that show that the engine works.
+	parts atomic.Uint64
+	// responses counts the successful responses to any request.
+	responses atomic.Uint64
+	// badAnswers is evidence.Work.BadAnswers.
+	badAnswers badAnswers
+	// goodAnswers is evidence.Work.GoodAnswers.
+	goodAnswers atomic.Uint64
+	// lastText is when the server last gave such an answer, in Unix nanoseconds.
+	lastText atomic.Int64
+	// jobs is evidence.Work.Jobs.
+	jobs atomic.Uint64
+	// largestAnswered is the size in bytes of the largest request that has had output.
+	largestAnswered atomic.Int64
+	// crashes finds the request that crashes the server.
+	crashes crashes
+	// recent counts the server's responses, for its share of the traffic in status.
+	recent traffic.Recent
+}
+
+// status returns the results of the health checks, or zero if the instance has none.
+func (s *Server) status() InstanceStatus {
+	if s.Status == nil {
+		return InstanceStatus{}
+	}
+	return s.Status()
+}
+
+// key identifies the server in the table of attempts.
+func (s *Server) key() attempts.Server { return attempts.Server{Group: s.Group} }
+
+// runningAttempts returns the server's entries in the table of attempts.
+func (s *Server) runningAttempts() []*exchange.Attempt { return s.gate.cfg.Attempts.At(s.key()) }
+
+// Count counts the server's attempts by kind.
+func (s *Server) Count() attempts.Count { return s.gate.cfg.Attempts.Count(s.key()) }
+
+// Raise applies an event to the server's attempts. It does not block.
+func (s *Server) Raise(event exchange.Event) exchange.Actions {
+	event.SurvivesDemotion = s.SurvivesDemotion
+	return s.gate.cfg.Attempts.Raise(s.key(), event)
+}
+
+// Epoch returns the lease under which the server takes new requests. s may be nil. If the group has
+// a newer epoch, that was granted to another node, and the lease is over whatever this node's clock
+// says.
+func (s *Server) Epoch(primary routing.Primary) (uint64, bool) {
+	if s == nil {
+		return 0, false
+	}
+	epoch, ok := s.Lease()
+	return epoch, ok && epoch >= primary.Epoch
+}
+
+// AcceptsFallback reports whether the server can take a request without a lease. s may be nil.
+func (s *Server) AcceptsFallback() bool {
+	if s == nil || !s.Ready() {
+		return false
+	}
+	return s.Available == nil || s.Available()
+}
+
+// demoting reports whether a demotion that would end the server's requests is in progress.
+func (s *Server) demoting() bool {
+	return !s.SurvivesDemotion && s.Available != nil && !s.Available()
+}
+
+// authorize adds the server's own key to a request.
+func (s *Server) authorize(header http.Header) {
+	if s.Authorization == nil {
+		return
+	}
+	value := s.Authorization()
+	name := "Authorization"
+	if s.KeyHeader != nil {
+		name = s.KeyHeader()
+	}
+	if value != "" {
+		header.Set(name, value)
+	}
+}
+
+// channel returns a channel to the server for the gate's own requests.
+func (s *Server) channel() upstream.Channel {
+	const maxResponse = 32 << 20
+	channel := upstream.Channel{
+		Through: s.gate.Transports.HTTP1,
+		Address: s.Address,
+		Header:  http.Header{},
+		Limit:   maxResponse,
+	}
+	s.authorize(channel.Header)
+	return channel
+}

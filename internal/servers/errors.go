@@ -1,9 +1,0 @@
-// SPDX-License-Identifier: Apache-2.0
-
-package servers
-
-import "errors"
-
-// ErrNotPulled is a model that a server does not have on disk. It may be downloading it, so the
-// server is not at fault, but it cannot be promoted yet.
-var ErrNotPulled = errors.New("the model is not pulled")
