@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// Level1 is release 0.1.0. It is never written: a cluster without a level record has it.
+	// Level1 is never written: a cluster without a level record has it.
 	Level1 uint32 = 1
 	// Level2 adds the level record, the roles policy, the audit trail and erasure.
 	Level2 uint32 = 2
