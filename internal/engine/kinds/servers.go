@@ -76,10 +76,6 @@ type Init struct {
 	AbortFlag []string
 	// Launchers are the words after which all arguments go to the server.
 	Launchers []string
-	// RetiredFlag is what release 0.4.0 added although older servers do not take it.
-	RetiredFlag []string
-	// RetiredFlagHarms is set if such a server starts, and gives the flag another meaning.
-	RetiredFlagHarms bool
 	// NameFlags set the name under which the server has its model. The first is added like
 	// AbortFlag.
 	NameFlags []string
@@ -168,7 +164,6 @@ var table = []Kind{
 			ProbePath:     chatPath,
 			LoopbackFlag:  "--host",
 			Launchers:     []string{"vllm serve", "vllm.entrypoints.openai.api_server"},
-			RetiredFlag:   []string{"--shutdown-timeout", "5"},
 			NameFlags:     []string{"--served-model-name"},
 			Image:         "vllm-openai",
 			MemoryFlag:    "--gpu-memory-utilization",
@@ -253,15 +248,13 @@ var table = []Kind{
 		WebPage:       true,
 		Capacity:      Capacity{Paths: []string{"/props"}, Read: field("total_slots"), Fixed: true},
 		Init: Init{
-			ProbePath:        chatPath,
-			MetricsFlag:      "--metrics",
-			Launchers:        []string{"llama-server"},
-			RetiredFlag:      []string{"--log-verbosity", "2"},
-			RetiredFlagHarms: true,
-			Vulkan:           true,
-			NameFlags:        []string{"--alias", "-a"},
-			RouterFlags:      []string{"--models-dir", "--models-preset"},
-			Image:            "llama.cpp:server",
+			ProbePath:   chatPath,
+			MetricsFlag: "--metrics",
+			Launchers:   []string{"llama-server"},
+			Vulkan:      true,
+			NameFlags:   []string{"--alias", "-a"},
+			RouterFlags: []string{"--models-dir", "--models-preset"},
+			Image:       "llama.cpp:server",
 		},
 	},
 	{

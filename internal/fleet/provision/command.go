@@ -26,9 +26,9 @@ var (
 	rolloutPlaceholder = regexp.MustCompile(`\{(?:name|version|digest)\}`)
 )
 
-// complete derives the server's target, and the rest of its command and environment. adopted is set
-// if the command is unchanged since release 0.3.0, and then addServerFlags is skipped.
-func (s *server) complete(adopted bool) (err error) {
+// complete derives the server's target, and the rest of its command and environment. With verbatim,
+// addServerFlags is skipped.
+func (s *server) complete(verbatim bool) (err error) {
 	s.kind = kinds.Of(s.Preset).Init
 	if err := s.checkCommand(); err != nil {
 		return err
@@ -69,10 +69,10 @@ func (s *server) complete(adopted bool) (err error) {
 			s.addContainerOptions("-e", name)
 		}
 	}
-	if !adopted && s.takesFlags() {
+	if !verbatim && s.takesFlags() {
 		s.addServerFlags()
 	}
-	s.keepRetiredFlag()
+	s.addKeptFlags()
 
 	if err := s.checkContainerAddress(); err != nil {
 		return err
@@ -109,8 +109,8 @@ func (s *server) checkCommand() error {
 }
 
 // refuseOrWarn returns an error about the command if the server has a separate node. For the server
-// in the host's own node, it records a warning and returns nil: release 0.3.0 accepted any command
-// there, and the operator may complete it on the hosts.
+// in the host's own node, it records a warning and returns nil: the operator may complete that
+// command on the hosts.
 func (s *server) refuseOrWarn(format string, args ...any) error {
 	if s.hasSeparateNode() {
 		return s.commandAt.errorf(format, args...)
@@ -242,6 +242,18 @@ func (s *server) addServerFlags() {
 		port := rendezvousBasePort + rendezvousPortsPerSlot*s.Slot
 		s.addFlags(s.kind.RendezvousFlag, "127.0.0.1:"+strconv.Itoa(port))
 	}
+}
+
+// addKeptFlags appends the kept flags if the rest of the command is unchanged. Otherwise the server
+// does without them from now on.
+func (s *server) addKeptFlags() {
+	flags := s.Kept.Flags
+	canAdd := len(flags) > 0 && s.takesFlags() && !s.hasAnyFlag(flags[0])
+	if canAdd && slices.Equal(s.Kept.Command, slices.Concat(s.Command, flags)) {
+		s.addFlags(flags...)
+		return
+	}
+	s.Kept = keptFlags{}
 }
 
 // addHostFlag adds --host if that is needed for the node to reach the server, or to keep clients

@@ -210,35 +210,3 @@ func TestServerCommand_KeysAndWarnings(t *testing.T) {
 		)
 	}
 }
-
-func TestServerCommand_FromRelease040(t *testing.T) {
-	dir := memdir.New(t)
-	const file = `hosts: [a, b]
-models:
-  v: {preset: vllm, command: vllm serve /m}
-  l: {preset: llamacpp, command: llama-server -m /m}
-`
-	apply(t, dir, file)
-	released := strings.NewReplacer(
-		`name, "v"]`,
-		`name, "v", --shutdown-timeout, "5"]`,
-		`alias, "l"]`,
-		`alias, "l", --log-verbosity, "2"]`,
-		"revision: 1\n",
-		"",
-	)
-	for _, name := range []string{
-		stateFile, "a/v-1/hanode.yaml", "a/l-1/hanode.yaml", "b/v-1/hanode.yaml", "b/l-1/hanode.yaml",
-	} {
-		put(t, dir, name, released.Replace(get(dir, name)))
-	}
-	put(t, dir, "b/l-1/hanode.yaml", strings.Replace(get(dir, "b/l-1/hanode.yaml"), "/m,", "/mine,", 1))
-	expect(t, fmt.Sprint(apply(t, dir, file).Warnings), "keeps the command that was edited by hand")
-	apply(t, dir, strings.Replace(file, "b]", "b, c]", 1))
-	expect(t, get(dir, "a/v-1/hanode.yaml"), "--shutdown-timeout")
-	expect(t, get(dir, "b/l-1/hanode.yaml"), "/mine")
-	expect(t, get(dir, "a/l-1/hanode.yaml")+get(dir, "c/v-1/hanode.yaml"), "llama-server", "vllm", "!--log-verbosity",
-		"!--shutdown-timeout")
-	apply(t, dir, strings.Replace(file, "serve /m", "serve /new", 1))
-	expect(t, get(dir, "a/v-1/hanode.yaml"), "!--shutdown-timeout")
-}

@@ -224,7 +224,7 @@ func (p *Plan) compareFile(host *placedHost, name string, before hostRecord) (ed
 	}
 
 	existing := splitLines(string(data))
-	result := p.mergeFile(host, name, before.Files[name], existing)
+	result := merge(name, splitLines(before.Files[name]), existing, splitLines(host.Files[name]))
 	if result.conflict {
 		return 0, fmt.Errorf("%s: line %d was edited by hand, and this change would lose that: "+
 			"put the edit into %s, or move the file away to have it written again",
@@ -285,27 +285,7 @@ func (p *Plan) inheritKeys(host, existing *placedHost) (editedLine int, err erro
 	// A conflict is ignored here, because compareFile reports it for the existing host, which fails
 	// the run.
 	lastGenerated := p.before.Hosts[existing.ID].Files[GateKeysFile]
-	result := p.mergeFile(host, GateKeysFile, lastGenerated, splitLines(string(data)))
+	result := merge(GateKeysFile, splitLines(lastGenerated), splitLines(string(data)), splitLines(generated))
 	p.writes[target] = result.content(generated)
 	return result.editedLine, nil
-}
-
-// mergeFile merges a host's generated file with the operator's edits, which are the differences
-// between lastGenerated and existing.
-func (p *Plan) mergeFile(host *placedHost, name, lastGenerated string, existing []string) merged {
-	before := splitLines(lastGenerated)
-	after := splitLines(host.Files[name])
-	result := merge(name, before, existing, after)
-	if !result.conflict || !p.before.predatesGeneratorVersion() {
-		return result
-	}
-
-	// This release may generate another command from the same FleetFile than release 0.4.0 did.
-	// That must not block the run, so an edited command wins.
-	result = merge(name, withCommandOf(before, after), existing, after)
-	if !result.conflict {
-		p.warnf("%s keeps the command that was edited by hand, and not the one that %s now gives",
-			p.Path(host.ID, name), FleetFile)
-	}
-	return result
 }

@@ -14,8 +14,8 @@
 // [NewPlan] works out everything in memory, and writes nothing:
 //
 //  1. It reads the state of the last run (state.go). That keeps votes, slots and secrets stable, so
-//     that a change in the file moves nothing else. A directory of release 0.3.0 is converted first
-//     (adopt.go).
+//     that a change in the file moves nothing else. An older directory is converted first
+//     (migrate.go).
 //  2. It parses and checks the [File] (file.go, model.go). The flags of "hactl init" write that
 //     file if there is none (shorthand.go), and otherwise add and replace hosts (file_editor.go).
 //     An error names its line or its flag (position.go).

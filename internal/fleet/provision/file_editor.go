@@ -23,8 +23,6 @@ type fileEditor struct {
 
 	// replaced is the host of --replace, or nil.
 	replaced *placedHost
-	// dropped are the hosts that leave the file, including replaced.
-	dropped map[*placedHost]bool
 	// listed are the hosts that stay, and that the flags list.
 	listed map[*placedHost]bool
 	// newHosts are the items of --hosts that the file gains.
@@ -46,10 +44,8 @@ func (p *Plan) applyFlags(current *layout, text []byte, request Request) ([]byte
 			request.Replace, p.Path(FleetFile))
 	}
 
-	// Find the hosts that leave, and those that come.
-	e.dropped = p.deletedHosts(current, request)
+	// Find the host that leaves, and those that come.
 	if e.replaced != nil {
-		e.dropped[e.replaced] = true
 		p.replaced = e.replaced.ID
 	}
 	if err := e.classifyHosts(); err != nil {
@@ -57,7 +53,7 @@ func (p *Plan) applyFlags(current *layout, text []byte, request Request) ([]byte
 	}
 	// Flags that list some existing hosts were probably meant to list all of them.
 	for _, host := range current.hosts {
-		if len(e.listed) > 0 && !e.listed[host] && !e.dropped[host] {
+		if len(e.listed) > 0 && !e.listed[host] && host != e.replaced {
 			p.warnf("%s is not listed, but stays in the cluster: if it is gone, run init with --replace %[1]s",
 				host.Address)
 		}
@@ -66,7 +62,7 @@ func (p *Plan) applyFlags(current *layout, text []byte, request Request) ([]byte
 	if err := e.checkOtherFlags(); err != nil {
 		return nil, fmt.Errorf("%w: edit %s and run init without it, or use another --dir", err, p.Path(FleetFile))
 	}
-	if len(e.dropped) == 0 && len(e.newHosts) == 0 && len(e.newWitnesses) == 0 {
+	if e.replaced == nil && len(e.newHosts) == 0 && len(e.newWitnesses) == 0 {
 		return text, nil
 	}
 
@@ -78,30 +74,6 @@ func (p *Plan) applyFlags(current *layout, text []byte, request Request) ([]byte
 	e.replaceHostsInModels()
 	e.addOverrides()
 	return encodeYAML(&e.document), nil
-}
-
-// deletedHosts returns the hosts that are dropped in the way of release 0.3.0: the operator has
-// deleted a host's directory, and the flags list other existing hosts but not that one.
-func (p *Plan) deletedHosts(current *layout, request Request) map[*placedHost]bool {
-	listed := map[*placedHost]bool{}
-	for _, text := range slices.Concat(request.Hosts, request.Witnesses) {
-		listed[current.host(text)] = true
-	}
-	listsExistingHost := slices.ContainsFunc(current.hosts, func(host *placedHost) bool {
-		return listed[host] && p.has(host.ID)
-	})
-
-	deleted := map[*placedHost]bool{}
-	if !listsExistingHost {
-		return deleted
-	}
-	for _, host := range current.hosts {
-		_, hadDirectory := p.before.Hosts[host.ID]
-		if hadDirectory && !p.has(host.ID) && !listed[host] {
-			deleted[host] = true
-		}
-	}
-	return deleted
 }
 
 // classifyHosts sorts the hosts of the flags into listed, newHosts and newWitnesses.
@@ -157,19 +129,21 @@ func (e *fileEditor) checkOtherFlags() error {
 	return nil
 }
 
-// isDropped reports whether a name or an address stands for a host that leaves the file.
-func (e *fileEditor) isDropped(text string) bool { return e.dropped[e.host(text)] }
+// isReplaced reports whether a name or an address stands for the host that leaves the file.
+func (e *fileEditor) isReplaced(text string) bool {
+	return e.replaced != nil && e.host(text) == e.replaced
+}
 
-// editedList returns a list of hosts without the dropped ones, and with the added ones.
+// editedList returns a list of hosts without the replaced one, and with the added ones.
 func (e *fileEditor) editedList(hosts, added []string) []string {
-	remaining := slices.DeleteFunc(slices.Clone(hosts), e.isDropped)
+	remaining := slices.DeleteFunc(slices.Clone(hosts), e.isReplaced)
 	return append(remaining, added...)
 }
 
-// replaceHostSettings gives the new hosts the blocks of a dropped one with the same role.
+// replaceHostSettings gives the new hosts the blocks of the replaced one with the same role.
 func (e *fileEditor) replaceHostSettings() {
 	for hostKey, settings := range e.PerHost {
-		if !e.isDropped(hostKey) {
+		if !e.isReplaced(hostKey) {
 			continue
 		}
 		e.remove("per_host", hostKey)
@@ -183,15 +157,15 @@ func (e *fileEditor) replaceHostSettings() {
 	}
 }
 
-// replaceHostsInModels gives the new hosts the place of a dropped one in each model.
+// replaceHostsInModels gives the new hosts the place of the replaced one in each model.
 func (e *fileEditor) replaceHostsInModels() {
 	for group, model := range e.Models {
-		if slices.ContainsFunc(model.Hosts, e.isDropped) {
+		if slices.ContainsFunc(model.Hosts, e.isReplaced) {
 			e.set(e.editedList(model.Hosts, e.newHosts), "models", group, "hosts")
 		}
 
 		for hostKey, override := range model.PerHost {
-			if !e.isDropped(hostKey) {
+			if !e.isReplaced(hostKey) {
 				continue
 			}
 			e.remove("models", group, "per_host", hostKey)

@@ -111,7 +111,7 @@ func (s *server) selectGPUs(asWritten string) error {
 		if !strings.Contains(asWritten, "{gpu}") {
 			return s.commandAt.errorf("%s", conflict)
 		}
-		// This is only a warning, because release 0.4.0 accepted such a command.
+		// With {gpu}, the command may select its GPUs in a way that init does not know.
 		s.completionWarnings = append(s.completionWarnings, conflict)
 		return nil
 	}

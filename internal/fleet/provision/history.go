@@ -171,7 +171,7 @@ func (p *Plan) Supersede(r revision.Revision) {
 
 // hostRevision returns the revision in a host's directory. Its number is 0 if there is none.
 func (p *Plan) hostRevision(host Host) revision.Revision {
-	data, _ := os.ReadFile(p.Path(host.ID, revision.File)) // release 0.4.0 wrote none
+	data, _ := os.ReadFile(p.Path(host.ID, revision.File)) // a new host has none
 	return revision.Parse(data)
 }
 

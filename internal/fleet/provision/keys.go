@@ -79,10 +79,6 @@ func (c *clientEntry) DecodeForm(node *yaml.Node, decode func(*yaml.Node, any)) 
 	return nil
 }
 
-// MarshalYAML implements yaml.Marshaler. Only entries that are adopted from a directory of release
-// 0.3.0 are written, and those have nothing but keys.
-func (c clientEntry) MarshalYAML() (any, error) { return c.Keys, nil }
-
 // with returns the entry with one more item, which is a key or ClientKeyFile. A key that looks like
 // a reference is written as {value: KEY}.
 func (c clientEntry) with(item string) clientEntry {
@@ -221,7 +217,7 @@ func (p *Plan) readKey(client string, item secret, inUse apikeys.ClientKeys) (ke
 		if !alreadyInUse {
 			return "", "", errors.New("this looks like a path or a variable: " + advice)
 		}
-		// Release 0.4.0 took the text for a key, and clients may be sending it.
+		// The gates already take the text for a key, and clients may be sending it.
 		p.warnf("a key of %s looks like a path or a variable, but that text itself is the key, and can be guessed: %s",
 			client, advice)
 		key = item.Value

@@ -377,8 +377,8 @@ func (h *placedHost) watchRank(remote *server, hostname string) int {
 	return 2*tier + watched
 }
 
-// serverInHostNode returns the server that runs in the host's own node, or nil. As in release
-// 0.3.0, that is the first server of the default group.
+// serverInHostNode returns the server that runs in the host's own node, or nil. That is the first
+// server of the default group.
 func (h *placedHost) serverInHostNode() *server {
 	for _, s := range h.servers {
 		if s.Group == hastate.DefaultGroup && !s.Remote && !s.isSpare() && s.rank == nil {

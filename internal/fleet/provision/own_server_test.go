@@ -112,7 +112,7 @@ func TestFurtherPorts(t *testing.T) {
 	}
 }
 
-// Release 0.5.0 left a server's further ports alone, and moving them would restart it.
+// Moving a server's further ports would restart it.
 func TestFurtherPorts_StayForAnExistingServer(t *testing.T) {
 	const file = "hosts: a\nmodels: {m: {preset: mlserver, command: start, env: {MLSERVER_HTTP_PORT: '{port}'}%s}}"
 	dir := memdir.New(t)

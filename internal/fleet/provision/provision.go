@@ -116,14 +116,14 @@ func NewPlan(request Request) (*Plan, error) {
 	if err := p.readCredentials(request.S3Credentials); err != nil {
 		return nil, err
 	}
-	adopted, err := p.readState()
+	migratedFile, err := p.readState()
 	if err != nil {
 		return nil, err
 	}
 	if request.refound {
 		p.before.forgetVotes()
 	}
-	p.layout, err = p.readLayout(request, adopted)
+	p.layout, err = p.readLayout(request, migratedFile)
 	if err != nil {
 		return nil, err
 	}
@@ -149,21 +149,22 @@ func NewPlan(request Request) (*Plan, error) {
 	if err := p.render(p.layout, KeepalivedFile+".tmpl"); err != nil {
 		return nil, err
 	}
+	p.migrateEdits()
 	p.writes[targetsFile] = p.layout.metricsTargets()
 	return p, p.compare()
 }
 
-// readLayout returns the layout of FleetFile, as the flags write or change it. adopted stands in
-// for that file in a directory of release 0.3.0, and is otherwise nil.
-func (p *Plan) readLayout(request Request, adopted []byte) (*layout, error) {
+// readLayout returns the layout of FleetFile, as the flags write or change it. migratedFile
+// stands in for a missing file, unless it is nil.
+func (p *Plan) readLayout(request Request, migratedFile []byte) (*layout, error) {
 	text, err := os.ReadFile(p.Path(FleetFile))
 	missing := errors.Is(err, fs.ErrNotExist)
 	switch {
-	case missing && adopted == nil:
+	case missing && migratedFile == nil:
 		return p.layoutFromFlags(request)
 	case missing:
-		text = adopted
-		p.writes[FleetFile] = string(adopted)
+		text = migratedFile
+		p.writes[FleetFile] = string(migratedFile)
 	case err != nil:
 		return nil, err
 	}

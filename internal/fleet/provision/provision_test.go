@@ -258,15 +258,16 @@ func TestPlan_FlagsEditTheFile(t *testing.T) {
 	}
 }
 
-func TestPlan_DeletedDirectoryDropsAnUnlistedHost(t *testing.T) {
+func TestPlan_DeletedDirectoryIsWrittenAgain(t *testing.T) {
 	dir := memdir.New(t)
 	run(t, Request{Dir: dir, Hosts: []string{"a", "b", "c"}, Settings: Settings{Preset: "ollama"}})
-	for _, c := range []struct{ listed, want string }{{"d", "abcd"}, {"a b d", "abd"}} {
+	for _, listed := range []string{"d", "a b d"} {
 		if err := os.RemoveAll(filepath.Join(dir, "c")); err != nil {
 			t.Fatal(err)
 		}
-		if p := run(t, Request{Dir: dir, Hosts: strings.Fields(c.listed)}); ids(p.Hosts) != c.want {
-			t.Errorf("with --hosts %s: %v", c.listed, p.Hosts)
+		p := run(t, Request{Dir: dir, Hosts: strings.Fields(listed)})
+		if ids(p.Hosts) != "abcd" || !exists(filepath.Join(dir, "c", ConfigFile)) {
+			t.Errorf("with --hosts %s: %v", listed, p.Hosts)
 		}
 	}
 }

@@ -24,9 +24,8 @@ import (
 	"github.com/hastate/hastate/internal/status/revision"
 )
 
-// Rebuild writes the directory of a fleet whose hosts have no copy of it, as after release 0.6.0.
-// installed has the files of each host, by its ID. The CA's key is not on the hosts, so the
-// directory gets a second CA.
+// Rebuild writes the directory of a fleet whose hosts have no copy of it. installed has the files
+// of each host, by its ID. The CA's key is not on the hosts, so the directory gets a second CA.
 //
 // What all hosts get is taken only from a majority, so that one host cannot plant a CA or a key.
 func (d *Directory) Rebuild(installed map[string]Files, formed bool) error {
@@ -193,13 +192,13 @@ func rebuildRecord(host Host, installed Files) hostRecord {
 		name := server.Dir
 		if name == "" {
 			name = server.Group + "-1"
-			record.Command030 = server.Command
+			record.VerbatimCommand = server.Command
 		}
 		asInstalled := strings.Join(server.Command, " ") + server.Env
 		record.Servers[name] = serverRecord{
 			Group:        server.Group,
 			Slot:         slot,
-			Command040:   server.Command,
+			Kept:         keptFlagsOf(server.Command),
 			HasSlotPorts: strings.Contains(asInstalled, portsOfSlot(slot).first),
 		}
 		record.LastSlot = max(record.LastSlot, slot)

@@ -10,21 +10,16 @@ import (
 	"github.com/hastate/hastate"
 )
 
-// Settings are the flags that stand for a file with one model. Release 0.3.0 kept them in
-// stateFile.
+// Settings are the flags that stand for a file with one model.
 type Settings struct {
-	Preset        string   `yaml:"preset"`
-	Command       []string `yaml:"command"`
-	Target        string   `yaml:"target"`
-	Model         string   `yaml:"model"`
-	SinglePrimary bool     `yaml:"single_primary"`
-	VIP           string   `yaml:"vip"`
-	BackupTo      string   `yaml:"backup_to"`
-	S3Endpoint    string   `yaml:"s3_endpoint"`
-	// Founders is not a flag. It is only here because the stateFile of release 0.3.0 has it.
-	Founders []string `yaml:"founders"`
-	// Recipient is not a flag either. It is the public key of the backup identity.
-	Recipient string `yaml:"backup_recipient"`
+	Preset        string
+	Command       []string
+	Target        string
+	Model         string
+	SinglePrimary bool
+	VIP           string
+	BackupTo      string
+	S3Endpoint    string
 }
 
 // file returns the FleetFile that the flags stand for.

@@ -146,11 +146,11 @@ func (h *placedHost) completeCommands() error {
 	for _, s := range h.servers {
 		record, known := before[s.Name]
 		s.isNew = !known
-		s.Command040 = record.Command040
+		s.Kept = record.Kept
 		s.HasSlotPorts = record.HasSlotPorts
-		// Release 0.3.0 had one server, in the host's own node, which got the client's model name.
-		adopted := s.runsInHostNode() && s.served == "" && slices.Equal(s.Command, h.Command030)
-		if err := s.complete(adopted); err != nil {
+		// A server that must have its model under another name needs a flag for that.
+		verbatim := s.runsInHostNode() && s.served == "" && slices.Equal(s.Command, h.VerbatimCommand)
+		if err := s.complete(verbatim); err != nil {
 			return err
 		}
 		h.Servers[s.Name] = s.serverRecord

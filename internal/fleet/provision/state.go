@@ -7,15 +7,10 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-
-	"go.yaml.in/yaml/v3"
-
-	"github.com/hastate/hastate/internal/base/input"
 )
 
 const (
-	// stateVersion is the format of stateFile. In release 0.3.0 that file had no version, and held
-	// Settings.
+	// stateVersion is the format of stateFile. migrate.go reads the earlier ones.
 	stateVersion = 2
 	// generatorVersion counts the releases that changed what the same FleetFile generates.
 	generatorVersion = 1
@@ -25,8 +20,7 @@ const (
 // change in FleetFile moves nothing else.
 type state struct {
 	Version int `yaml:"version"`
-	// GeneratorVersion is generatorVersion. It is 0 in the state of release 0.4.0, which ignores
-	// this field.
+	// GeneratorVersion is the generatorVersion of the run that wrote the state.
 	GeneratorVersion int `yaml:"revision,omitempty"`
 	// Recipient is the public key of the backup identity.
 	Recipient string `yaml:"backup_recipient,omitempty"`
@@ -53,9 +47,6 @@ type state struct {
 // isEmpty reports whether no run has left a state, as before the first one.
 func (s *state) isEmpty() bool { return s.Hosts == nil }
 
-// predatesGeneratorVersion reports whether the state is from release 0.4.0, or is empty.
-func (s *state) predatesGeneratorVersion() bool { return s.GeneratorVersion == 0 }
-
 // hostRecord is the state of one host.
 type hostRecord struct {
 	Host  `yaml:",inline"`
@@ -65,9 +56,9 @@ type hostRecord struct {
 	Join []string `yaml:"join,flow"`
 	// BootstrapExpect is the number of the first run's voters if the host is one of them, or 0.
 	BootstrapExpect int `yaml:"bootstrap_expect,omitempty"`
-	// Command030 is the server's command in release 0.3.0. It gets no further flags until it
-	// changes.
-	Command030 []string `yaml:"verbatim,flow,omitempty"`
+	// VerbatimCommand is a command that the server in the host's own node runs without the flags
+	// that init adds. The server gets those when its command changes, which restarts it anyway.
+	VerbatimCommand []string `yaml:"verbatim,flow,omitempty"`
 	// LastSlot is the slot that was given out last.
 	LastSlot int `yaml:"last_slot,omitempty"`
 	// Servers is by server name.
@@ -84,12 +75,19 @@ type serverRecord struct {
 	Group string `yaml:"group"`
 	// Slot is the number of the server's node on its host. It is 0 for the host's own node.
 	Slot int `yaml:"slot"`
-	// Command040 is the server's command in release 0.4.0. It keeps its retired flag until it
-	// changes.
-	Command040 []string `yaml:"released,flow,omitempty"`
+	// Kept is empty for most servers.
+	Kept keptFlags `yaml:",inline"`
 	// HasSlotPorts is set if init moves the server's HTTP, gRPC and metrics ports to those of its
 	// slot. That is decided when the server is new, because a later change would restart it.
 	HasSlotPorts bool `yaml:"slot_ports,omitempty"`
+}
+
+// keptFlags are flags that a server runs with, although init would not add them. Removing them
+// would restart the server, so they stay until the rest of its command changes.
+type keptFlags struct {
+	// Command is the server's whole command, which ends with Flags.
+	Command []string `yaml:"released,flow,omitempty"`
+	Flags   []string `yaml:"kept_flags,flow,omitempty"`
 }
 
 // hasSeparateNode reports whether the server has a node, a unit and a subdirectory to itself.
@@ -98,9 +96,9 @@ func (s serverRecord) hasSeparateNode() bool { return s.Slot > 0 }
 // runsInHostNode reports whether the server runs in the host's own node.
 func (s serverRecord) runsInHostNode() bool { return !s.hasSeparateNode() }
 
-// readState sets p.before, which stays empty if there is no stateFile. adopted is nil, except for a
-// directory of release 0.3.0, where it is the text of a FleetFile that describes that directory.
-func (p *Plan) readState() (adopted []byte, err error) {
+// readState sets p.before, which stays empty if there is no stateFile. migratedFile is nil, unless a
+// migration has made the text of a FleetFile for a directory without one.
+func (p *Plan) readState() (migratedFile []byte, err error) {
 	path := p.Path(stateFile)
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -109,24 +107,7 @@ func (p *Plan) readState() (adopted []byte, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
-
-	var format struct{ Version int }
-	if err := yaml.Unmarshal(input.Text(data), &format); err != nil {
-		return nil, fmt.Errorf("%s: %w", path, err)
-	}
-	if format.Version == 0 { // release 0.3.0 wrote no version
-		return p.adopt(data)
-	}
-	if format.Version != stateVersion {
-		return nil, fmt.Errorf("%s: it has version %d, and this hactl reads %d: upgrade hactl",
-			path, format.Version, stateVersion)
-	}
-
-	if err := yaml.Unmarshal(input.Text(data), &p.before); err != nil {
-		return nil, fmt.Errorf("%s: %w", path, err)
-	}
-	p.before.readCommands040()
-	return nil, nil
+	return p.decodeState(data)
 }
 
 func (p *Plan) writeState() error {

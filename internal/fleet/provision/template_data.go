@@ -51,7 +51,7 @@ type templateData struct {
 	// Group gets the requests that name no model. It is set together with Routes.
 	Group      string
 	AllowPaths []string
-	// Groups are the models with paths of their own. Release 0.5.0 does not know that key.
+	// Groups are the models with paths of their own.
 	Groups map[string]Model
 
 	// Recipient is the public key that backups are encrypted to.

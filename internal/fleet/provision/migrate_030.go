@@ -17,6 +17,39 @@ import (
 	"github.com/hastate/hastate/internal/base/input"
 )
 
+// Release 0.3.0 had no FleetFile. Its stateFile had the flags of "hactl init", each host had at most
+// one server, and the operator edited the hosts' files.
+
+// settings030 is the content of that release's stateFile.
+type settings030 struct {
+	Preset        string   `yaml:"preset"`
+	Command       []string `yaml:"command"`
+	Target        string   `yaml:"target"`
+	Model         string   `yaml:"model"`
+	SinglePrimary bool     `yaml:"single_primary"`
+	VIP           string   `yaml:"vip"`
+	BackupTo      string   `yaml:"backup_to"`
+	S3Endpoint    string   `yaml:"s3_endpoint"`
+	// Founders is not used, because the hosts' files say how each joins.
+	Founders []string `yaml:"founders"`
+	// Recipient is the public key of the backup identity.
+	Recipient string `yaml:"backup_recipient"`
+}
+
+// flags returns the flags that the settings were made from.
+func (s settings030) flags() Settings {
+	return Settings{
+		Preset:        s.Preset,
+		Command:       s.Command,
+		Target:        s.Target,
+		Model:         s.Model,
+		SinglePrimary: s.SinglePrimary,
+		VIP:           s.VIP,
+		BackupTo:      s.BackupTo,
+		S3Endpoint:    s.S3Endpoint,
+	}
+}
+
 // oldConfig has the keys that are read from the ConfigFile of an earlier release.
 type oldConfig struct {
 	ID        string `yaml:"node_id"`
@@ -34,16 +67,16 @@ type oldConfig struct {
 	Child struct{ Command []string }
 }
 
-// adopt converts a directory of release 0.3.0, whose stateFile has settingsText. It returns a
-// FleetFile that describes the directory, and sets p.before to what that file generates. Anything
-// else in the hosts' files then counts as an edit by hand.
-func (p *Plan) adopt(settingsText []byte) (fleetText []byte, err error) {
-	var settings Settings
+// migrate030 converts a directory whose stateFile has settingsText. It returns a FleetFile that
+// describes the directory, and sets p.before to what that file generates. Anything else in the
+// hosts' files then counts as an edit by hand.
+func (p *Plan) migrate030(settingsText []byte) (fleetText []byte, err error) {
+	var settings settings030
 	if err := input.DecodeYAML(settingsText, &settings); err != nil {
 		return nil, fmt.Errorf("%s: %w", p.Path(stateFile), err)
 	}
 	p.before = state{Recipient: settings.Recipient, Hosts: map[string]hostRecord{}}
-	fromSettings, configs, err := p.readOldHosts(settings)
+	fromSettings, configs, err := p.readOldHosts(settings.flags())
 	if err != nil {
 		return nil, err
 	}
@@ -73,7 +106,7 @@ func (p *Plan) adopt(settingsText []byte) (fleetText []byte, err error) {
 
 	// Generate the files with that release's template, and take them as those of the last run.
 	p.next = state{Recipient: settings.Recipient, KeyFiles: map[string]string{}}
-	if err := p.render(adopted, "keepalived-0.3.0.conf.tmpl"); err != nil {
+	if err := p.render(adopted, "migrate_030_keepalived.conf.tmpl"); err != nil {
 		return nil, err
 	}
 	p.before = p.next
@@ -155,7 +188,7 @@ func (c oldConfig) record() hostRecord {
 		Voter:           !c.Replica,
 		Join:            []string{}, // nil would mark a new host
 		BootstrapExpect: c.BootstrapExpect,
-		Command030:      c.Child.Command,
+		VerbatimCommand: c.Child.Command,
 	}
 	endpoints, _ := c.Join.([]any)
 	for _, endpoint := range endpoints {
@@ -215,8 +248,8 @@ func oldOverride(model Model, config oldConfig, env variables) Placement {
 		Target:  model.Target,
 		Version: model.Version,
 	}}
-	const adopted = true
-	_ = derived.complete(adopted) // newLayout finds the same error
+	const verbatim = true
+	_ = derived.complete(verbatim) // newLayout finds the same error
 	if target := config.Instances[0].Target; target != derived.Target {
 		override.Target = target
 	}
@@ -255,6 +288,10 @@ func (p *Plan) readOldKeys(hostID string) map[string]clientEntry {
 	}
 	return entries
 }
+
+// MarshalYAML implements yaml.Marshaler. Only the entries of readOldKeys are written, and those have
+// nothing but keys.
+func (c clientEntry) MarshalYAML() (any, error) { return c.Keys, nil }
 
 // pair is one line of an envFile or a GateKeysFile.
 type pair struct {
