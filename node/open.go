@@ -357,7 +357,6 @@ func (n *Node) openHolders() (err error) {
 	n.serverLogs = map[string]*serverlog.Log{}
 	for _, in := range n.cfg.Instances {
 		if n.gate != nil {
-			in.Attach.Served = func() (uint64, bool) { return n.gate.Pulse(in.Group) }
 			in.Attach.Work = func() evidence.Work { return n.work(in.Group) }
 		}
 		attached, err := in.Open(in.Attach)

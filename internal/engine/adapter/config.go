@@ -102,10 +102,8 @@ type Config struct {
 	// people. It has to know Silence, and is closed with the instance. nil: that of the preset.
 	Server preset.Server
 
-	// Served says what a gate sees of the server's answers, for presets: see tracker.Judge.Served.
-	// It must not block. nil: there is none.
-	Served func() (parts uint64, busy bool)
-	// Work replaces Served, and says more. A node with a gate sets it. It must not block.
+	// Work returns what the node's gate sees of the server's requests. It must not block. It is nil
+	// without a gate.
 	Work func() evidence.Work
 
 	// Dial are the options of the gRPC connection, for KindGRPC. They must bring
@@ -135,7 +133,7 @@ type Canary struct {
 	Failures int
 	// Blind: also for a server that does not show whether it has work. A canary may wait behind
 	// other requests there: Stall.Idle has to be longer than any of them may wait. With
-	// Config.Served that holds for Stall.Prefill, and for the time until an answer begins, or goes
+	// Config.Work that holds for Stall.Prefill, and for the time until an answer begins, or goes
 	// on.
 	Blind bool
 	// Path replaces the preset's canary with a request to this path of an HTTP server, which must

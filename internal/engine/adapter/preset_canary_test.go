@@ -14,6 +14,7 @@ import (
 
 	fakeengine "github.com/hastate/hastate/examples/fakeengine/engine"
 	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/engine/evidence"
 	"github.com/hastate/hastate/internal/engine/preset"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -36,7 +37,7 @@ func TestPreset_AClientsSuccessStandsInUnlessASpeedIsMeasured(t *testing.T) {
 		e := newEngine()
 		var output atomic.Uint64
 		in := attach(t, e, func(c *adapter.Config) {
-			c.Served = func() (uint64, bool) { return output.Add(1), true }
+			c.Work = func() evidence.Work { return evidence.Work{Output: output.Add(1), Busy: true} }
 		})
 		startWatch(t, in)
 		wait.Elapse(time.Second)

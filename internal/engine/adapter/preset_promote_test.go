@@ -14,6 +14,7 @@ import (
 	"github.com/hastate/hastate"
 	fakeengine "github.com/hastate/hastate/examples/fakeengine/engine"
 	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/engine/evidence"
 	"github.com/hastate/hastate/internal/engine/preset"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -136,7 +137,14 @@ func TestPreset_PromoteBusy(t *testing.T) {
 				var client atomic.Bool
 				client.Store(tc.client)
 				in := attach(t, e, func(c *adapter.Config) {
-					c.Server, c.Served = backlogged{e, tc.steps}, func() (uint64, bool) { return 0, client.Load() }
+					sent := time.Now()
+					c.Server = backlogged{e, tc.steps}
+					c.Work = func() evidence.Work {
+						if !client.Load() {
+							return evidence.Work{}
+						}
+						return evidence.Work{Busy: true, LongestWait: time.Since(sent)}
+					}
 					c.Interval, c.Stall, c.Canary = 500*time.Millisecond, adapter.Stall{}, adapter.Canary{}
 				})
 				startWatch(t, in)

@@ -139,17 +139,15 @@ func (w *watching) shareWithPromotions() {
 
 // served brings what a gate has seen to the tracker.
 func (w *watching) served(now time.Time) {
-	if w.cfg.Work != nil {
-		work := w.cfg.Work()
-		if work.Requests > 0 || work.Output != w.output {
-			w.activeAt = now
-		}
-		w.output = work.Output
-		w.tracker.Work(now, work)
-	} else if w.cfg.Served != nil {
-		parts, busy := w.cfg.Served()
-		w.tracker.Pulse(now, parts, busy)
+	if w.cfg.Work == nil {
+		return
 	}
+	work := w.cfg.Work()
+	if work.Requests > 0 || work.Output != w.output {
+		w.activeAt = now
+	}
+	w.output = work.Output
+	w.tracker.Work(now, work)
 }
 
 // isQuiet reports whether a healthy server has had no request for a while. That is known only if

@@ -42,19 +42,13 @@ type Work struct {
 	// Old counts the waiting requests that the server has had for 5 s, so that even gauges that lag must
 	// show them.
 	Old int
-	// Pooled is set if one of them is balanced. The health checks do not read it.
-	Pooled bool
 
 	// Unanswered is the age of the oldest request that has had no output, or 0. The server may be
 	// working on it, however silent it is. Movable requests do not count.
 	Unanswered time.Duration
 	// Movable is Unanswered for the requests that the next primary would take over.
 	Movable time.Duration
-	// MayTakeLong is never set by a gate, and the health checks do not read it.
-	MayTakeLong bool
-	// Avoided is set while the server is ejected for a stall. The health checks do not read it.
-	Avoided bool
-	// Stalled is the same as Avoided.
+	// Stalled is set while the server is ejected for a stall.
 	Stalled bool
 	// ShouldYield is set if requests wait under the server's lease, and another primary could take
 	// over without harm to them or to the server.
@@ -69,8 +63,6 @@ type Work struct {
 	GoodAnswers uint64
 	// TokenTime is the time per token of its latest answers, or 0.
 	TokenTime time.Duration
-	// Abandoned is never set by a gate, and the health checks do not read it.
-	Abandoned uint64
 
 	// CPU says whether the server's processes compute.
 	CPU CPU
@@ -127,8 +119,6 @@ type Suspicion struct {
 	Canaries uint64
 	// Slowed is set if Wrong is only about its speed.
 	Slowed bool
-	// TokenTime is never set by the health checks, and a gate does not read it.
-	TokenTime time.Duration
 	// ShouldYield is set if the server is Stuck, and should give up the role of primary.
 	ShouldYield bool
 	// Wrong says what is wrong with its answers. It is empty unless the server is ejected for that.

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hastate/hastate/internal/engine/evidence"
 	"github.com/hastate/hastate/internal/engine/preset"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -148,16 +149,26 @@ type player struct {
 	sent time.Time
 	// stuck canaries stay in an engine that hangs.
 	stuck uint32
+	// waitingSince is when a client last got output, or none was waiting.
+	waitingSince time.Time
+}
+
+// gateSees returns what a gate reports at a line of the trace.
+func (p *player) gateSees(now time.Time, e traceLine) evidence.Work {
+	if e.served == "yes" {
+		p.flow++
+	}
+	if e.served == "yes" || !e.busy || p.waitingSince.IsZero() {
+		p.waitingSince = now
+	}
+	return evidence.Work{Output: p.flow, Busy: e.busy, LongestWait: now.Sub(p.waitingSince)}
 }
 
 func (p *player) tick(now time.Time, e traceLine) {
 	const took = 20 * time.Millisecond
 	p.Pass(now)
 	p.Probe(now, e.answer())
-	if e.served == "yes" {
-		p.flow++
-	}
-	p.Pulse(now, p.flow, e.busy)
+	p.Work(now, p.gateSees(now, e))
 	if e.reads {
 		p.read++
 	}

@@ -53,16 +53,6 @@ func (t *Tracker) Work(now time.Time, work evidence.Work) {
 	t.evaluate()
 }
 
-// Pulse is Work for a gate that only counts output, and says whether a request waits for more.
-func (t *Tracker) Pulse(now time.Time, output uint64, busy bool) {
-	t.Pass(now)
-	work := evidence.Work{Output: output, Busy: busy}
-	if busy && t.work.Busy {
-		work.LongestWait = t.now - max(t.clients.idleAt, t.clients.outputAt)
-	}
-	t.Work(now, work)
-}
-
 // noteResponses records what clients have got between two reports.
 func (t *Tracker) noteResponses(previous, work evidence.Work) {
 	if work.Responses != previous.Responses {

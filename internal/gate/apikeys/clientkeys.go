@@ -21,8 +21,8 @@ import (
 // This file records in the cluster which API keys the clients have, and which were
 // removed. Gates refuse a removed key even if their key file still has it.
 //
-// Each record is an ordinary session, so a node of any release stores it. Its ID has the key's
-// hash, and its value is the key's name.
+// Each record is an ordinary session. Its ID has the key's hash, and
+// its value is the key's name.
 
 const currentPrefix, removedPrefix = "key/", "removed-key/"
 

@@ -35,24 +35,20 @@ type Report struct {
 	Weight   float64 `json:"weight"`
 	// Window is how many requests it takes before further ones wait at their gates, or 0 if that is
 	// unknown. Own counts the requests of the gate that asked, and Others the other gates that have
-	// some. Release 0.3.0 sends none of these.
+	// some.
 	Window int `json:"window"`
 	Own    int `json:"own"`
 	Others int `json:"others"`
-	// OtherClients counts the clients that wait at those gates, and at least one for each. Release
-	// 0.5.0 does not send it.
+	// OtherClients counts the clients that wait at those gates, and at least one for each.
 	OtherClients int `json:"other_clients,omitempty"`
 	// Learned is set if Window is an estimate, which then applies only while clients compete.
 	// Shared is set if another gate than the one that asked has sent requests lately. Mixed is set
 	// if it has no Window because requests may be waiting for an adapter. Stalled is set while the
-	// engine makes no progress. Release 0.4.0 sends none of these.
+	// engine makes no progress.
 	Learned bool `json:"learned,omitempty"`
 	Shared  bool `json:"shared,omitempty"`
 	Mixed   bool `json:"mixed,omitempty"`
 	Stalled bool `json:"stalled,omitempty"`
-	// Unsure is evidence.Suspicion.MayBeWorking. Only gates of release 0.6.0 read it. Release 0.5.0
-	// sends neither this field nor the next three.
-	Unsure bool `json:"unsure,omitempty"`
 	// Causes are the requests that stay with the stalled server.
 	Causes Causes `json:"causes,omitempty"`
 	// Wrong is set if the server is ejected for its errors, its answers or its speed.
@@ -63,10 +59,9 @@ type Report struct {
 	StoresNothing bool `json:"stores_nothing"`
 	// Incoming is set if a rollout is moving the group to this server's version.
 	Incoming bool `json:"incoming,omitempty"`
-	// PriorityOrder is nil unless the server has reported one. Release 0.5.0 does not send it.
+	// PriorityOrder is nil unless the server has reported one.
 	PriorityOrder *kinds.PriorityOrder `json:"priority_order,omitempty"`
-	// Yields is set if some of its requests have less than the default priority. Release 0.5.0 sends
-	// neither this field nor the next five.
+	// Yields is set if some of its requests have less than the default priority.
 	Yields bool `json:"yields,omitempty"`
 	// Queued estimates how many of the Running requests wait at the server.
 	Queued int `json:"queued,omitempty"`

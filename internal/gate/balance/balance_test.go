@@ -83,7 +83,7 @@ func TestEven_AGuessedWindowDoesNotMakeAServerLarger(t *testing.T) {
 		"it runs more than others":   {Report{Running: 6, PeakRunning: 6, Window: 16, Learned: true}, "a"},
 		"it was full at a high load": {Report{Running: 4, PeakRunning: 4, Window: 16, Learned: true, Slots: 15}, "a"},
 		"it has run more before":     {Report{Running: 4, PeakRunning: 45, Window: 68, Learned: true}, "a"},
-		"it has release 0.5.0":       {Report{Running: 20, Window: 68, Learned: true}, "a"},
+		"it has no gauges":           {Report{Running: 20, Window: 68, Learned: true}, "a"},
 		"its capacity is declared":   {Report{Running: 4, PeakRunning: 4, Window: 16}, "a"},
 	} {
 		small := Report{Running: 3, PeakRunning: 3, Window: 5, Learned: true, Slots: 4}

@@ -24,7 +24,7 @@ type Offer struct {
 	// Context is its largest context length, in tokens.
 	Context int `json:"context,omitempty"`
 	// Swaps is set if it loads and unloads its models as requests name them. Loaded then has those in
-	// its memory, each followed by a newline. Release 0.6.0 sends neither field.
+	// its memory, each followed by a newline.
 	Swaps  bool   `json:"swaps,omitempty"`
 	Loaded string `json:"loaded,omitempty"`
 }

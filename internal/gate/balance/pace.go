@@ -36,11 +36,10 @@ const (
 type Pace struct {
 	// Event is the median time between two events of a stream.
 	Event time.Duration `json:"event_ns"`
-	// Token is the median time per token of generated text that is not streamed. Release 0.5.0 does
-	// not send it.
+	// Token is the median time per token of generated text that is not streamed.
 	Token time.Duration `json:"token_ns,omitempty"`
 	// Latest is the time per token of the last two samples, whichever is less. It shows a change
-	// before a median does. Release 0.5.0 does not send it.
+	// before a median does.
 	Latest time.Duration `json:"latest_ns,omitempty"`
 	// Response is the median time of any other response.
 	Response time.Duration `json:"response_ns"`

@@ -11,11 +11,9 @@ func TestBelowShare(t *testing.T) {
 		clients int
 		share   int
 	}{
-		"two clients beside one":    {Report{Others: 1, OtherClients: 1}, 2, 20},
-		"one client beside two":     {Report{Others: 1, OtherClients: 2}, 1, 10},
-		"more clients than slots":   {Report{Others: 1, OtherClients: 99}, 1, 1},
-		"a server of release 0.5.0": {Report{Others: 1}, 10, 15},
-		"a gate of release 0.5.0":   {Report{Others: 1, OtherClients: 29}, 0, 15},
+		"two clients beside one":  {Report{Others: 1, OtherClients: 1}, 2, 20},
+		"one client beside two":   {Report{Others: 1, OtherClients: 2}, 1, 10},
+		"more clients than slots": {Report{Others: 1, OtherClients: 99}, 1, 1},
 	} {
 		if !c.report.BelowShare(c.share-1, c.clients, window) || c.report.BelowShare(c.share, c.clients, window) {
 			t.Errorf("%s: the share is not %d", name, c.share)

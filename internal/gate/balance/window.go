@@ -179,12 +179,11 @@ func (r Report) Ceiling() int {
 
 // BelowShare reports whether a gate with own requests at a server has less than its share of bound.
 // A full server takes its request even so, or the gates that fill the server would take each slot
-// that they free. clients is the number of the gate's clients that wait for slots. If either side
-// does not count clients, as in release 0.5.0, all gates have equal shares.
+// that they free. clients is the number of the gate's clients that wait for slots.
 func (r Report) BelowShare(own, clients, bound int) bool {
-	share := bound / (r.Others + 1)
-	if clients > 0 && r.OtherClients > 0 {
-		share = bound * clients / (clients + r.OtherClients)
+	if r.OtherClients == 0 {
+		return false // no other gate has requests there
 	}
-	return r.Others > 0 && own < max(1, share)
+	share := bound * clients / (clients + r.OtherClients)
+	return own < max(1, share)
 }

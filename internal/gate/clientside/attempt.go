@@ -255,9 +255,6 @@ func (g *Gate) sendToGate(call *call, node string, req *http.Request) (*http.Res
 	case isSuspect:
 		// The request has crashed servers. With the record, this gate refuses it from now on.
 		g.cfg.Suspects.Put(attempts.DecodeSuspect(record, time.Now()), time.Now())
-	case g.cfg.IsApp && failure.Kind == protocol.KindNoAppGates:
-		failure.Reason = "node " + node +
-			" runs hastate 0.3.0 or older, which does not support application gates: upgrade it"
 	case failure.Kind == protocol.KindOverloaded && !call.resuming():
 		// Another server's gate may have room. More attempts than that would only add to the load.
 		if call.wasShed {
@@ -265,12 +262,12 @@ func (g *Gate) sendToGate(call *call, node string, req *http.Request) (*http.Res
 		}
 		call.wasShed = true
 	case failure.Kind == protocol.KindPrimaryOnly:
-		// A member of release 0.5.0 requires the lease for more requests, such as large uploads.
+		// That member's routes differ from this gate's, as while the settings change.
 		call.primaryOnly = true
 	}
 
 	// A refused pass may mean that the connection leads to the wrong node, so it must not be
-	// reused. A gate of release 0.1.0 does not close it, and then this gate closes its connections.
+	// reused. The other gate closes it only for a member, and otherwise this gate closes its connections.
 	if failure.Refusal == protocol.RefusedPass && !res.Close {
 		g.cfg.Peers.Close()
 	}

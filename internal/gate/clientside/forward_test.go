@@ -91,30 +91,26 @@ func TestPeer_WrongGateIsRedialed(t *testing.T) {
 		kind string
 		size int
 	}{{"text/plain", 1}, {"text/plain", buffer.SmallBody + 1}, {"application/grpc", 5}} {
-		for _, release := range []string{"this", "0.1.0"} {
-			t.Run(fmt.Sprint(c, release), func(t *testing.T) {
+		for _, keepsConnection := range []bool{false, true} {
+			t.Run(fmt.Sprint(c, keepsConnection), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					// Release 0.1.0 refuses the pass and keeps the connection.
-					old := gatetest.NewUnstartedServer(
+					// This is how a member refuses the pass of an application gate.
+					refusing := gatetest.NewUnstartedServer(
 						t,
 						http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 							_, _ = io.Copy(io.Discard, r.Body)
-							w.Header().Set(protocol.HeaderOutcome, protocol.OutcomeNotStarted)
-							w.Header().Set(protocol.HeaderReason,
-								"node n3 does not know this gate: "+
-									"it was restarted, or the request is not from a cluster member")
-							w.WriteHeader(http.StatusServiceUnavailable)
+							protocol.Refuse(protocol.RefusedPass, "node n3 has restarted").Write(w)
 						}),
 					)
-					old.Config.Protocols = new(http.Protocols)
-					old.Config.Protocols.SetHTTP1(true)
-					old.Config.Protocols.SetUnencryptedHTTP2(true)
-					old.Start()
-					defer old.Close()
+					refusing.Config.Protocols = new(http.Protocols)
+					refusing.Config.Protocols.SetHTTP1(true)
+					refusing.Config.Protocols.SetUnencryptedHTTP2(true)
+					refusing.Start()
+					defer refusing.Close()
 					w := gatetest.NewWorld(t)
 					entry, primary, wrong := w.Add("n1", nil), w.Add("n2", gatetest.Echo), w.Add("n3", nil).Address
-					if release != "this" {
-						wrong = old.Listener.Addr().String()
+					if keepsConnection {
+						wrong = refusing.Listener.Addr().String()
 					}
 					w.SetPeers(map[string]proxy.Peer{"n2": {Address: wrong, Pass: primary.Gate.Pass()}})
 					w.Serve(primary, 7)

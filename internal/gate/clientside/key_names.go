@@ -63,8 +63,8 @@ type lookupOutcome int
 const (
 	// lookupAnswered means that a member has checked the key.
 	lookupAnswered lookupOutcome = iota
-	// lookupUnsupported means that those which responded cannot, as in older releases.
-	lookupUnsupported
+	// lookupDeclined means that those which responded could not check it: they have no keys, or outdated ones.
+	lookupDeclined
 	// lookupUnreachable means that none could be reached, or accepted this gate.
 	lookupUnreachable
 )
@@ -193,7 +193,6 @@ func (g *Gate) askKeyName(
 	ask := func(node string) {
 		endpoint := g.cfg.Peers.Endpoint(node, group, protocol.HeaderKeyName, "")
 		endpoint.Header[protocol.HeaderKeyName] = keys
-		// A member without the endpoint responds to a POST with 401.
 		status, body, err := endpoint.Do(ctx, timeout, http.MethodPost, "/", nil)
 		if err != nil {
 			status = 0
@@ -214,7 +213,7 @@ func (g *Gate) askKeyName(
 				return got.name, lookupAnswered
 			}
 			if got.status != 0 {
-				outcome = lookupUnsupported
+				outcome = lookupDeclined
 			}
 			failures++
 		case <-time.After(keyNameHedge):

@@ -165,7 +165,7 @@ func probeWith(dest target, fields string) probeFunc {
 }
 
 // examineRemotely has the gate beside a server run the probe. The result is empty if the response
-// is any other, as from a gate of release 0.5.0.
+// is any other, as when that gate's checks refuse the request.
 func examineRemotely(ctx context.Context, server upstream.Channel, fields string) (protocol.Examination, error) {
 	const timeout = 4 * upstream.RenderTimeout // that gate limits each of the probe's requests
 	server.Header = server.Header.Clone()

@@ -20,7 +20,7 @@ type Table struct{ attempts.Table[*Exchange] }
 // The reasons why an attempt ends early.
 var (
 	ErrLeaseOver    = errors.New("the primary's lease expired")
-	ErrDrained      = errors.New(protocol.ReasonDrained)
+	ErrDrained      = errors.New("switchover drain timeout exceeded")
 	ErrYielded      = fmt.Errorf("%w: another model needs the GPUs", ErrDrained)
 	ErrServerFailed = errors.New("the model server has failed")
 	ErrMoved        = errors.New("the server is draining")

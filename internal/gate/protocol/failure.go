@@ -5,7 +5,6 @@ package protocol
 import (
 	"cmp"
 	"net/http"
-	"strings"
 	"time"
 )
 
@@ -26,8 +25,6 @@ const (
 	KindPrimaryOnly Kind = "primary-only"
 	// KindOverloaded means that the gate gets more requests than its CPU can carry.
 	KindOverloaded Kind = "overloaded"
-	// KindNoAppGates is how a member of release 0.3.0 or older refuses an application gate.
-	KindNoAppGates Kind = "no-application-gates"
 )
 
 // Failure is why a request got no response from a model server.
@@ -82,36 +79,12 @@ func (f *Failure) Write(w http.ResponseWriter) {
 
 // ReadFailure reads the headers with which another gate reports a failure.
 func ReadFailure(h http.Header) *Failure {
-	f := &Failure{
+	return &Failure{
 		Status:  http.StatusBadGateway,
 		Started: h.Get(HeaderOutcome) != OutcomeNotStarted,
 		Kind:    Kind(h.Get(HeaderFailure)),
 		Reason:  h.Get(HeaderReason),
 		Refusal: h.Get(HeaderRefusal),
-	}
-	if f.Kind == "" {
-		translateOlderGate(f)
-	}
-	return f
-}
-
-// translateOlderGate derives from a failure's reason what releases up to 0.6.0 do not send. It is
-// the only code that reads that text.
-func translateOlderGate(f *Failure) {
-	f.Kind = KindOther
-	switch {
-	case strings.Contains(f.Reason, ReasonYielded):
-		f.Kind = KindYielded
-	case strings.Contains(f.Reason, ReasonDrained):
-		f.Kind = KindDrained
-	case strings.Contains(f.Reason, ReasonPrimaryOnly):
-		f.Kind = KindPrimaryOnly
-	case f.Refusal != "": // releases up to 0.3.0 send none
-	case f.Reason == ReasonFull:
-		f.Refusal = RefusedFull
-	case strings.Contains(f.Reason, ReasonUnknownGate):
-		f.Kind = KindNoAppGates
-		f.Refusal = RefusedPass
 	}
 }
 

@@ -26,10 +26,9 @@ type Placement struct {
 	Gate   string
 	// WantsLoad asks for HeaderLoad.
 	WantsLoad bool
-	// Yields is set if the request has less than the default priority. Release 0.5.0 does not send it.
+	// Yields is set if the request has less than the default priority.
 	Yields bool
-	// Clients is how many clients were waiting at the sender when the request got its slot. Release
-	// 0.5.0 does not send it.
+	// Clients is how many clients were waiting at the sender when the request got its slot.
 	Clients int
 }
 

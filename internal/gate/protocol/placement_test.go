@@ -8,7 +8,6 @@ import (
 	"testing"
 )
 
-// Releases up to 0.6.0 write and read the header with net/url.
 func TestPlacement_IsAURLQuery(t *testing.T) {
 	const unusual = "a&b=c d+é%;"
 	for _, want := range []Placement{

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package protocol defines what gates say to each other: headers, endpoints, passes and failures.
-// Gates of all releases work together, so a name or a value here never changes.
+// During an upgrade, gates of two releases work together, so both must understand each name and value.
 package protocol
 
 import (
@@ -14,54 +14,92 @@ import (
 	"time"
 )
 
-// The headers. The first column of the comment is the release that introduced one. An older gate
-// drops it.
+// The headers of requests.
 const (
-	HeaderPass  = "X-Ha-Pass"  // 0.1.0 request: the receiver's secret, or an AppPass
-	HeaderGroup = "X-Ha-Group" // 0.1.0 request: the group. Clients may set it, and servers see it
-	// 0.1.0 both: the primary's epoch. Without it, any ready server will do.
-	HeaderEpoch       = "X-Ha-Epoch"
-	HeaderOutcome     = "X-Ha-Outcome"      // 0.1.0 response: there is no response from the server
-	HeaderReason      = "X-Ha-Reason"       // 0.1.0 response: Failure.Reason
-	HeaderFallback    = "X-Ha-Fallback"     // 0.2.0 both: the kind of fallback target
-	HeaderRewriteHost = "X-Ha-Rewrite-Host" // 0.2.0 request: send the server its own address as Host
-	HeaderWarm        = "X-Ha-Warm"         // 0.2.0 request: the route warms standbys
-	HeaderWarming     = "X-Ha-Warming"      // 0.2.0 endpoint: the sender's epoch
-	HeaderClient      = "X-Ha-Client"       // 0.3.0 request: the name of the client's key. Servers see it
-	HeaderOrigin      = "X-Ha-Origin"       // 0.3.0 request: the sender, which a drain may ask to move the stream
-	HeaderDetach      = "X-Ha-Detach"       // 0.3.0 request: may finish on a former primary
-	HeaderBalance     = "X-Ha-Balance"      // 0.3.0 request: a Placement
-	HeaderServer      = "X-Ha-Server"       // 0.3.0 response: the node that began a balanced response
-	HeaderReport      = "X-Ha-Report"       // 0.3.0 endpoint
-	HeaderDrain       = "X-Ha-Drain"        // 0.3.0 endpoint: a drain action, or the number of movable streams
-	HeaderRefusal     = "X-Ha-Refusal"      // 0.4.0 response: Failure.Refusal
-	HeaderLastTry     = "X-Ha-Last-Try"     // 0.4.0 request: the sender cannot repeat the request
-	// 0.4.0 request: the body's digest, and the attempts.SuspectLevel that the sender knows.
-	HeaderDigest         = "X-Ha-Request"
-	HeaderSuspect        = "X-Ha-Suspect"         // 0.4.0 endpoint: a attempts.SuspectRecord
-	HeaderAddressClients = "X-Ha-Address-Clients" // 0.4.0 endpoint
-	// 0.4.0 request: the path prefix that an application gate has stripped.
-	HeaderPrefix = "X-Ha-Prefix"
-	HeaderAlias  = "X-Ha-Alias" // 0.4.0 request: the model that an application gate has renamed
-	HeaderRelay  = "X-Ha-Relay" // 0.4.0 request: RelayRequest, or a step of the response store
-	// 0.4.0 request: the input tokens that an earlier server has generated.
-	HeaderPrefilled = "X-Ha-Prefilled"
-	// 0.5.0 request: the ID of all attempts. vLLM would derive the response's ID from X-Request-Id.
-	HeaderRequestID = "X-Ha-Request-Id"
-	// 0.5.0 response: the server's requests, and how many are the receiver's.
-	HeaderLoad = "X-Ha-Load"
-	// 0.6.0 request: a client's choice of a model, like the name in a base URL.
+	// HeaderPass is the receiver's secret, or an AppPass.
+	HeaderPass = "X-Ha-Pass"
+	// HeaderGroup is the group. Clients may set it, and servers see it.
+	HeaderGroup = "X-Ha-Group"
+	// HeaderModel is a client's choice of a model, like the name in a base URL.
 	HeaderModel = "X-Ha-Model"
-	// 0.6.0 endpoint: the API keys that a client has sent, one in each value.
-	HeaderKeyName = "X-Ha-Key-Name"
-	// 0.6.0 request: the limits that an application gate has applied, CountedKey and CountedClient.
-	HeaderCounted = "X-Ha-Counted"
-	// 0.6.0 response: NAME:VERSION of the model on the server that began the response.
-	HeaderModelVersion = "X-Ha-Model-Version"
-	// 0.6.0 request: respond with an Examination of the server, for the fields in the body.
+	// HeaderClient is the name of the client's key. Servers see it.
+	HeaderClient = "X-Ha-Client"
+	// HeaderRequestID is the ID of all attempts. vLLM would derive the response's ID from X-Request-Id.
+	HeaderRequestID = "X-Ha-Request-Id"
+	// HeaderOrigin is the sender, which a drain may ask to move the stream.
+	HeaderOrigin = "X-Ha-Origin"
+	// HeaderBalance is a Placement.
+	HeaderBalance = "X-Ha-Balance"
+	// HeaderDetach lets the request finish on a former primary.
+	HeaderDetach = "X-Ha-Detach"
+	// HeaderLastTry says that the sender cannot repeat the request.
+	HeaderLastTry = "X-Ha-Last-Try"
+	// HeaderDigest is the body's digest, and the attempts.SuspectLevel that the sender knows.
+	HeaderDigest = "X-Ha-Request"
+	// HeaderRewriteHost has the receiver send the server its own address as Host.
+	HeaderRewriteHost = "X-Ha-Rewrite-Host"
+	// HeaderWarm says that the route warms standbys.
+	HeaderWarm = "X-Ha-Warm"
+	// HeaderExamine asks for an Examination of the server, for the fields in the body.
 	HeaderExamine = "X-Ha-Examine"
-	// 0.7.0 response: Failure.Kind. See translateOlderGate for a response without it.
+)
+
+// The headers that only an application gate's requests have.
+const (
+	// HeaderPrefix is the path prefix that it has stripped.
+	HeaderPrefix = "X-Ha-Prefix"
+	// HeaderAlias is the model that it has renamed.
+	HeaderAlias = "X-Ha-Alias"
+	// HeaderRelay is RelayRequest, or a step of the response store.
+	HeaderRelay = "X-Ha-Relay"
+	// HeaderPrefilled counts the input tokens that an earlier server has generated.
+	HeaderPrefilled = "X-Ha-Prefilled"
+	// HeaderCounted lists the limits that it has applied: CountedKey and CountedClient.
+	HeaderCounted = "X-Ha-Counted"
+)
+
+// The headers of both requests and responses.
+const (
+	// HeaderEpoch is the primary's epoch. Without it, any ready server will do.
+	HeaderEpoch = "X-Ha-Epoch"
+	// HeaderFallback is the kind of fallback target.
+	HeaderFallback = "X-Ha-Fallback"
+)
+
+// The headers of responses.
+const (
+	// HeaderOutcome says that there is no response from the server.
+	HeaderOutcome = "X-Ha-Outcome"
+	// HeaderFailure is Failure.Kind.
 	HeaderFailure = "X-Ha-Failure"
+	// HeaderReason is Failure.Reason.
+	HeaderReason = "X-Ha-Reason"
+	// HeaderRefusal is Failure.Refusal.
+	HeaderRefusal = "X-Ha-Refusal"
+	// HeaderServer is the node that began a balanced response.
+	HeaderServer = "X-Ha-Server"
+	// HeaderModelVersion is NAME:VERSION of the model on the server that began the response.
+	HeaderModelVersion = "X-Ha-Model-Version"
+	// HeaderLoad counts the server's requests, and how many of them are the receiver's.
+	HeaderLoad = "X-Ha-Load"
+)
+
+// The headers that select one of the Endpoints.
+const (
+	// HeaderWarming runs the body's prompt on the receiver's standby. It has the sender's epoch.
+	HeaderWarming = "X-Ha-Warming"
+	// HeaderDrain has a drain action for the receiver's streams. An application gate sends the number
+	// of its movable streams instead, and gets the action in return.
+	HeaderDrain = "X-Ha-Drain"
+	// HeaderReport returns a balance.Report.
+	HeaderReport = "X-Ha-Report"
+	// HeaderAddressClients takes the sender's connections to the virtual address.
+	HeaderAddressClients = "X-Ha-Address-Clients"
+	// HeaderSuspect stores the attempts.SuspectRecord of a request that has crashed a server.
+	HeaderSuspect = "X-Ha-Suspect"
+	// HeaderKeyName has a client's API keys, one in each value. It returns the name of the first valid
+	// one, or nothing.
+	HeaderKeyName = "X-Ha-Key-Name"
 )
 
 // Some agents retry a failed stream only if it has HeaderPublicID. HeaderShouldRetry overrides the
@@ -72,21 +110,18 @@ const HeaderPublicID, HeaderShouldRetry = "X-Request-Id", "X-Should-Retry"
 type Endpoint struct {
 	// Header selects the endpoint.
 	Header string
-	// Since is the release that introduced it.
-	Since string
 	// ForApps is set if application gates may call it too.
 	ForApps bool
 }
 
 // Endpoints lists them in the order in which they are matched.
 var Endpoints = [...]Endpoint{
-	{HeaderWarming, "0.2.0", false}, // runs the body's prompt on the receiver's standby
-	// Moves the receiver's streams; an application gate asks whether to move its own.
-	{HeaderDrain, "0.3.0", true},
-	{HeaderReport, "0.3.0", true},          // returns a balance.Report
-	{HeaderAddressClients, "0.4.0", false}, // takes the sender's connections to the virtual address
-	{HeaderSuspect, "0.4.0", false},        // stores the record of a request that crashed a server
-	{HeaderKeyName, "0.6.0", true},         // returns the name of the first valid key, or nothing
+	{Header: HeaderWarming},
+	{Header: HeaderDrain, ForApps: true},
+	{Header: HeaderReport, ForApps: true},
+	{Header: HeaderAddressClients},
+	{Header: HeaderSuspect},
+	{Header: HeaderKeyName, ForApps: true},
 }
 
 // The values of HeaderOutcome, HeaderRefusal, HeaderDrain, HeaderRelay and HeaderCounted.
@@ -109,16 +144,8 @@ const (
 )
 
 const (
-	// ReasonFull and ReasonUnknownGate are in HeaderReason, where releases without HeaderRefusal
-	// look for them.
-	ReasonFull, ReasonUnknownGate = "the model server is full", "does not know this gate"
-	// ReasonPrimaryOnly, ReasonDrained and ReasonYielded are in HeaderReason, where releases without
-	// HeaderFailure look for them.
-	ReasonPrimaryOnly = "allows this request only at the primary"
-	ReasonDrained     = "switchover drain timeout exceeded"
-	ReasonYielded     = ReasonDrained + ": another model needs the GPUs"
-	// NoEpoch in HeaderEpoch keeps a gate that lacks an endpoint from forwarding the call to its
-	// server.
+	// NoEpoch in HeaderEpoch keeps a gate from forwarding the call of an endpoint to its server, as one
+	// without a virtual address would do with HeaderAddressClients.
 	NoEpoch = "18446744073709551615"
 	// DrainedEvent is a comment in a stream, and says that the drain timeout cuts the stream. The
 	// client's gate removes it.

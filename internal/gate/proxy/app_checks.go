@@ -303,7 +303,7 @@ func (c *checker) checkTarget() *protocol.Failure {
 	// Any other request is treated as balanced: the route must allow that, and the server's limits
 	// apply.
 	if !stateless || call.Balance == "" {
-		failure := c.routesDiffer(protocol.ReasonPrimaryOnly)
+		failure := c.routesDiffer("allows this request only at the primary")
 		failure.Kind = protocol.KindPrimaryOnly
 		return failure
 	}

@@ -22,7 +22,7 @@ type AppTable struct {
 	// Settings have no keys, key hashes or fallback URLs.
 	Settings Settings
 	// KeyOptions has the options of each name of an API key that has some, as in the key file. It is
-	// nil if the member has no keys, or runs release 0.5.0 or older.
+	// nil if the member has no keys.
 	KeyOptions map[string]string
 	// Node is the member.
 	Node string

@@ -116,8 +116,8 @@ func (c *checker) checkPass() *protocol.Failure {
 	}
 	if !c.hasPass(c.r) {
 		return protocol.Refuse(protocol.RefusedPass,
-			"node "+c.cfg.Node+" "+protocol.ReasonUnknownGate+
-				": it was restarted, or the request is not from a cluster member")
+			"node "+c.cfg.Node+" does not know this gate: "+
+				"it was restarted, or the request is not from a cluster member")
 	}
 
 	// The member has authenticated the client.

@@ -193,7 +193,7 @@ func TestInspect_SessionRequestsAreNotBalanced(t *testing.T) {
 	})
 }
 
-// A server's event or an old gate's request can be as deep as a client's request.
+// A server's event or another gate's request can be as deep as a client's request.
 func TestInspect_DeepJSONFromServersAndPeers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		deep := `{"choices":` + nested(400_000) + `}`

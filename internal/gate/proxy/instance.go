@@ -206,15 +206,7 @@ func (g *Gate) Tally(group string, since uint64) Tally {
 	return Tally{}
 }
 
-// Pulse shows whether a group's local instance works. parts grows with its engine's output, and
-// busy is set while a client waits for such output.
-func (g *Gate) Pulse(group string) (parts uint64, busy bool) {
-	work := g.Work(group)
-	return work.Output, work.Busy
-}
-
-// Work is Pulse with all else that the health checks of a node need to know about the requests at a
-// group's local instance.
+// Work returns what the health checks need to know about the requests at a group's local instance.
 func (g *Gate) Work(group string) evidence.Work {
 	if server := g.server.Server(group); server != nil {
 		return server.Work()

@@ -34,8 +34,6 @@ func (c *checker) detectSession() *protocol.Failure {
 		}
 	case call.runsOnce || call.Balance == "" || !inference.Session(c.r.Method, info.ServerPath):
 		// It goes to the primary.
-	case call.GRPC && c.shared.IsApp && len(c.cfg.Groups) == 0:
-		// The members may be of release 0.5.0, which accepts the stream only at the primary.
 	case call.GRPC && bytes.Contains(c.messageStart(), []byte("sequence_id")):
 		// A Triton sequence may go on in other calls, which go to the primary.
 	default:

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/hastate/hastate/internal/gate/protocol"
+	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
 )
 
@@ -152,6 +153,16 @@ func TestFleet_GRPCStreamsAreSpread(t *testing.T) {
 			f.expectServers(c.method+" "+c.tensor, c.servers)
 		}
 	})
+}
+
+func TestGRPCStreams_AreSpreadWithoutAListOfGroups(t *testing.T) {
+	withoutGroups := func(c *proxy.Config) { c.Groups = nil }
+	eachEntry(t, tellFirstMessage, func(f *fleet) {
+		for range 4 {
+			f.call(oipService+"ModelStreamInfer", framed(0, messageNaming("churn", "")), true)
+		}
+		f.expectServers("the streams", 2)
+	}, withoutGroups)
 }
 
 func TestFleet_OnlyUnaryGRPCRunsTwice(t *testing.T) {

@@ -387,7 +387,7 @@ func TestUpload_PinnedJSONRunsOnce(t *testing.T) {
 	}
 }
 
-// Members of release 0.5.0 refuse a large balanced upload as these do for the model plain.
+// The application gate's routes balance the model plain, and those of the members do not.
 func TestUpload_GoesToThePrimaryIfMembersRequireIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rig := newUploadRig(t)

@@ -72,8 +72,7 @@ type Peer struct {
 	Pass string
 	// Certificate is the SHA-256 of its TLS certificate, or empty if it serves plaintext.
 	Certificate string
-	// Process identifies the gate's process, if Pass may change while that runs. Release 0.5.0 does
-	// not send it.
+	// Process identifies the gate's process, if Pass may change while that runs.
 	Process string `json:",omitempty"`
 }
 
@@ -225,13 +224,13 @@ func (v *View) Inference(group string) bool {
 func (v *View) Kind(group string) kinds.Kind { return kinds.Of(v.kindName(group)) }
 
 func (v *View) kindName(group string) string {
-	if v.Live.Kind != nil { // the table of release 0.3.0 has none
-		return v.Live.Kind(group)
-	}
 	if t := v.table.Load(); t != nil {
 		return t.Groups[group].Kind
 	}
-	return ""
+	if v.Live.Kind == nil {
+		return ""
+	}
+	return v.Live.Kind(group)
 }
 
 // Model identifies the model version of a node's instance.

@@ -122,8 +122,7 @@ func (s *Server) AskToMove(ctx context.Context, gate, action string) (movable in
 		return s.gate.appDrains.ask(attempts.Server{Group: s.Group, Node: gate}, action)
 	}
 
-	// Ask another member's gate. It has the drain endpoint, because a release without it does not
-	// name itself as an origin.
+	// Ask another member's gate.
 	channel := cfg.Peers.ToServer(gate, s.Group)
 	channel.Header.Set(protocol.HeaderDrain, action)
 	res, _, err := channel.Send(ctx, upstream.DialTimeout, http.MethodGet, "/", nil)

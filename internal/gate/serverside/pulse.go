@@ -49,7 +49,6 @@ func (s *Server) Work() evidence.Work {
 	status := s.status()
 	s.crashes.noteQueue(status)
 	work.Stalled = status.stalled()
-	work.Avoided = work.Stalled
 	work.ShouldYield = work.LongestWait >= heldUpAfter && s.canYield(running, now)
 
 	s.slots.mu.Lock()
@@ -94,7 +93,6 @@ func addWait(work *evidence.Work, attempt *exchange.Attempt, isOldest bool, now 
 	waited := waitOf(attempt, now)
 	work.Waiting++
 	work.LongestWait = max(work.LongestWait, waited)
-	work.Pooled = work.Pooled || attempt.Kind() == attempts.Balanced
 
 	uploaded := attempt.Request.Upload.LastProgress(now)
 	if min(now.Sub(attempt.SentAt()), now.Sub(uploaded)) >= oldAfter {

@@ -45,12 +45,12 @@ func TestPulse(t *testing.T) {
 			{"POST", "/v1/completions", ": ping\n\n", 200, false},
 		} {
 			for i := range 3 { // the first may find no free connection
-				before, _ := primary.Gate.Pulse("default")
+				before := primary.Gate.Work("default").Output
 				res, text := gatetest.Ask(t, entry, c.method, c.path, c.text, "Code", strconv.Itoa(c.code))
 				if res.StatusCode != c.code || text != c.text {
 					t.Fatalf("%s %s: %s, %d bytes", c.method, c.path, res.Status, len(text))
 				}
-				if after, _ := primary.Gate.Pulse("default"); after > before != c.shows {
+				if after := primary.Gate.Work("default").Output; after > before != c.shows {
 					t.Errorf("%s %s, %d, %.20q, time %d: shows that it works: %v",
 						c.method, c.path, c.code, c.text, i+1, !c.shows)
 				}
@@ -91,7 +91,7 @@ func TestPulse_Busy(t *testing.T) {
 				_, _, _ = gatetest.TryAsk(t, n1, http.MethodPost, path, "x") // it is empty
 			}()
 			<-begun
-			if _, busy := n1.Gate.Pulse("default"); busy != want {
+			if busy := n1.Gate.Work("default").Busy; busy != want {
 				t.Errorf("%s: busy is %v", path, busy)
 			}
 			end <- struct{}{}
@@ -99,7 +99,7 @@ func TestPulse_Busy(t *testing.T) {
 			if err := n1.Gate.Drained(t.Context(), "default"); err != nil {
 				t.Fatal(err)
 			}
-			if _, busy := n1.Gate.Pulse("default"); busy {
+			if busy := n1.Gate.Work("default").Busy; busy {
 				t.Errorf("%s has ended, and is seen", path)
 			}
 		}

@@ -50,7 +50,6 @@ func (s *Server) reportWithoutPace() balance.Report {
 	}
 	if report.Stalled {
 		report.Causes = s.causes(status)
-		report.Unsure = status.Suspicion.MayBeWorking
 	}
 	report.Queued = waitingOf(report.Running, status)
 	report.Draining = s.demoting() || status.Isolated || s.slots.withdrawn.Load() > 0

@@ -7,7 +7,6 @@ import (
 	"crypto/tls"
 	"net/http"
 	"sync/atomic"
-	"time"
 
 	"github.com/hastate/hastate/internal/engine/evidence"
 	"github.com/hastate/hastate/internal/engine/kinds"
@@ -60,10 +59,7 @@ type InstanceStatus struct {
 	Queued int
 	// Steps grows with the engine's work. It is 0 if the server does not count that.
 	Steps uint64
-	// Still is how long the server's counters have not changed while it reports requests. It is for
-	// programs that have no Suspicion: from 5 s on, the server counts as stalled.
-	Still time.Duration
-	// Coarse is set if Steps may stay the same while the engine works. Still then does not count.
+	// Coarse is set if Steps may stay the same while the engine works.
 	Coarse bool
 	// Incoming is set if a rollout is moving the group to this version.
 	Incoming bool

@@ -76,7 +76,7 @@ func (v *Visit) takeSlot() *protocol.Failure {
 	capacity := server.capacity()
 	running, ok := v.enterIfRoom()
 	if !ok {
-		return protocol.Refuse(protocol.RefusedFull, protocol.ReasonFull)
+		return refuseAsFull()
 	}
 
 	server.updateWindow(time.Now())
@@ -181,9 +181,14 @@ func (s *Server) LimitApp(request *exchange.Exchange, hasAdapters func() bool) *
 	// A full server still admits each gate's share, and an application gate can pose as many gates.
 	// The ceiling bounds that.
 	if request.NeedsSlot() && report.Window > 0 && report.Running >= report.Ceiling() {
-		return protocol.Refuse(protocol.RefusedFull, protocol.ReasonFull)
+		return refuseAsFull()
 	}
 	return nil
+}
+
+// refuseAsFull returns the failure on which a gate tries another server, or queues the request.
+func refuseAsFull() *protocol.Failure {
+	return protocol.Refuse(protocol.RefusedFull, "the model server is full")
 }
 
 // sharedWith reports whether a gate other than the given one has sent requests lately.
@@ -194,8 +199,8 @@ func (s *Server) sharedWith(gate string) bool {
 }
 
 // loadFrom counts the requests that use the server's capacity, as a gate sees them. It returns a
-// report with only Running, Own, Others and OtherClients. Requests under the lease and those from
-// older gates name no sender, and count as one gate's.
+// report with only Running, Own, Others and OtherClients. Requests under the lease name no sender,
+// and count as one gate's.
 func (s *Server) loadFrom(gate string) (load balance.Report) {
 	latestByGate := map[string]*exchange.Attempt{}
 	for _, attempt := range s.runningAttempts() {

@@ -3,8 +3,6 @@
 package serverside
 
 import (
-	"time"
-
 	"github.com/hastate/hastate/internal/gate/balance"
 	"github.com/hastate/hastate/internal/gate/exchange"
 )
@@ -14,9 +12,7 @@ const minLargeRequest = 1 << 10
 
 // stalled reports whether the health checks have ejected the server because it makes no progress.
 func (s InstanceStatus) stalled() bool {
-	const maxStill = 5 * time.Second
-	standsStill := s.Steps > 0 && !s.Coarse && s.Still >= maxStill
-	return (s.Suspicion.Stuck > 0 || standsStill) && !s.Failed
+	return s.Suspicion.Stuck > 0 && !s.Failed
 }
 
 // causes returns the requests that stay with a stalled server, because it may be working on them.

@@ -13,34 +13,18 @@ import (
 	"github.com/hastate/hastate/internal/testutil/gatetest"
 )
 
-// Releases up to 0.3.0 send and read only the reason.
-func TestPeerFailure_RefusalsWorkAcrossReleases(t *testing.T) {
+func TestPeerFailure_NamesItsRefusal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		nodes := gatetest.NewPool(t, proxy.BalanceSpill, nil)
 		n := nodes[0]
 		n.StartAttempt(t, gatetest.LocalServer)
-		for refusal, c := range map[string]struct{ pass, reason string }{
-			protocol.RefusedFull: {n.Gate.Pass(), "the model server is full"},
-			protocol.RefusedPass: {
-				"stale",
-				"node n1 does not know this gate: it was restarted, or the request is not from a cluster member",
-			},
-		} {
+		for refusal, pass := range map[string]string{protocol.RefusedFull: n.Gate.Pass(), protocol.RefusedPass: "stale"} {
 			res, _ := gatetest.Ask(
-				t, n, "POST", gatetest.ChatPath, "{}", protocol.HeaderPass, c.pass, protocol.HeaderGroup, "default",
+				t, n, "POST", gatetest.ChatPath, "{}", protocol.HeaderPass, pass, protocol.HeaderGroup, "default",
 				protocol.HeaderBalance, "limit=1",
 			)
-			if got := res.Header.Get(protocol.HeaderReason); got != c.reason {
-				t.Errorf("an older gate reads %q, want %q", got, c.reason)
-			}
-			res.Header.Set(protocol.HeaderReason, "reworded")
-			for _, h := range []http.Header{
-				res.Header,
-				{protocol.HeaderOutcome: {protocol.OutcomeNotStarted}, protocol.HeaderReason: {c.reason}},
-			} {
-				if f := protocol.ReadFailure(h); f.Refusal != refusal || f.Started {
-					t.Errorf("%v is read as %+v", h, *f)
-				}
+			if got := protocol.ReadFailure(res.Header); got.Refusal != refusal || got.Started {
+				t.Errorf("%v is read as %+v", res.Header, *got)
 			}
 		}
 	})

@@ -135,7 +135,7 @@ func TestWarming_ReachesStandbyDuringStream(t *testing.T) {
 				t.Errorf("the model server got %s", name)
 			}
 		}
-		if _, busy := w.standby.Gate.Pulse("default"); !busy || w.standby.Gate.Running("default") != 0 {
+		if busy := w.standby.Gate.Work("default").Busy; !busy || w.standby.Gate.Running("default") != 0 {
 			t.Error("warming must excuse a slow canary, and must not count as a client's request")
 		}
 		got.respond <- http.StatusInternalServerError
