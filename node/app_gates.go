@@ -9,6 +9,7 @@ import (
 
 	"github.com/hastate/hastate/internal/api/appgate"
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
 )
 
 // newAppGates returns the service that application gates call.
@@ -27,15 +28,15 @@ func (n *Node) newAppGates() *appgate.Server {
 
 // appTable returns what this node knows, also if that is only what it had on disk.
 func (n *Node) appTable() *proxy.AppTable {
-	if n.gate == nil || n.gateReloader.Retiring() {
+	if n.gate == nil || n.gate.Retiring() {
 		return nil
 	}
 	own := n.helloToMember().GetGate()
-	peers := map[string]proxy.Peer{
+	peers := map[string]routing.Peer{
 		n.cfg.NodeID: {Address: own.GetAddress(), Pass: own.GetPass(), Certificate: string(own.GetCertificateSha256())},
 	}
 	maps.Copy(peers, n.gates.all())
-	t := n.gateReloader.AppTable(n.routedGroups(), peers)
+	t := n.gate.AppTable(n.routedGroups(), peers)
 	_, caughtUp := n.reads.FreshAsOf()
 	t.Quorum = t.Quorum && caughtUp
 	t.Outdated = n.missedChanges().files
@@ -48,7 +49,7 @@ func (n *Node) urgentRoutes() string {
 		return ""
 	}
 	_, leader := n.Leader()
-	parts := []any{leader != "", n.gateReloader.Retiring(), n.gates.replaced.Load()}
+	parts := []any{leader != "", n.gate.Retiring(), n.gates.replaced.Load()}
 	for _, group := range n.routedGroups() {
 		parts = append(parts, groupsSeen{n}.Primary(group))
 	}

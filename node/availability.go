@@ -54,7 +54,7 @@ func (n *Node) openAvailability() {
 // requestsAtRisk returns the running requests, which count as failed if this process reports no more.
 // A gate that a reload has retired finishes its requests after its last report, so it has none.
 func (n *Node) requestsAtRisk() map[string]uint64 {
-	if n.gateReloader.Retiring() {
+	if n.gate.Retiring() {
 		return nil
 	}
 	return n.traffic.InFlight()

@@ -151,7 +151,7 @@ type InstanceConfig struct {
 	// GRPCAddress is where the gate sends gRPC calls, if not to Address.
 	GRPCAddress string
 	Tags        *pb.InstanceTags
-	// Capacity and Weight are for balanced routes: see proxy.Instance.
+	// Capacity and Weight are for balanced routes: see serverside.Instance.
 	Capacity int
 	Weight   float64
 	// Attach says how it is watched and told of its role.

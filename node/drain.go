@@ -34,7 +34,7 @@ func (n *Node) Drain(ctx context.Context) (resume func(), err error) {
 	for group, h := range n.holders {
 		jobsEnded := func() bool {
 			_, primary := h.Primary()
-			return !primary || !n.gateReloader.HasOpenJobs(group)
+			return !primary || !n.gate.HasOpenJobs(group)
 		}
 		vacate := func() error { return n.gate.Vacate(ctx, group, time.Second, func() bool { return false }) }
 		if vacate() != nil {

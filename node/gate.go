@@ -22,6 +22,8 @@ import (
 	"github.com/hastate/hastate/internal/engine/kinds"
 	"github.com/hastate/hastate/internal/engine/preset"
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
+	"github.com/hastate/hastate/internal/gate/serverside"
 	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	"github.com/hastate/hastate/internal/primary/holder"
@@ -78,15 +80,20 @@ func (n *Node) openGate() error {
 	if n.gateListener == nil {
 		return nil
 	}
+	groups := groupsSeen{n}
 	cfg := proxy.Config{
-		Settings:   n.cfg.Gate.Settings,
-		Node:       n.cfg.NodeID,
-		Cluster:    groupsSeen{n},
-		Logger:     n.log,
-		Candidates: groupsSeen{n}.candidates,
+		Settings: n.cfg.Gate.Settings,
+		Node:     n.cfg.NodeID,
+		Logger:   n.log,
+		Live: routing.Live{
+			Cluster:    groups,
+			Candidates: groups.candidates,
+			Members:    (&poolCache{groups: groups}).members,
+			Inference:  groups.inference,
+			Kind:       groups.kind,
+			Model:      groups.model,
+		},
 	}
-	cfg.Inference, cfg.Model = groupsSeen{n}.inference, groupsSeen{n}.model
-	cfg.Members, cfg.Kind = (&poolCache{groups: groupsSeen{n}}).members, groupsSeen{n}.kind
 	cfg.Traffic = &n.traffic
 	cfg.SpoolDir = n.cfg.DataDir
 	cfg.ClusterID = n.dir.Identity.ClusterID
@@ -110,7 +117,7 @@ func (n *Node) openGate() error {
 		if err != nil {
 			return err
 		}
-		cfg.Instances = append(cfg.Instances, proxy.Instance{
+		cfg.Instances = append(cfg.Instances, serverside.Instance{
 			Group:            in.Group,
 			Address:          in.Address,
 			GRPCAddress:      in.GRPCAddress,
@@ -120,7 +127,7 @@ func (n *Node) openGate() error {
 			Kind:             in.Attach.Kind,
 			Capacity:         in.Capacity,
 			Weight:           in.Weight,
-			Status:           func() proxy.InstanceStatus { return n.instanceStatus(in.Group) },
+			Status:           func() serverside.InstanceStatus { return n.instanceStatus(in.Group) },
 			Version:          func() string { return n.modelVersion(in) },
 			LoadedModels:     n.loadedModels(in),
 			SurvivesDemotion: survivesDemotion(in),
@@ -236,17 +243,17 @@ func (r requests) Cut() { r.gate.Cut(r.group) }
 // groupsSeen is what the gate knows of the cluster.
 type groupsSeen struct{ n *Node }
 
-// Primary implements proxy.Cluster.
-func (s groupsSeen) Primary(group string) proxy.Primary {
+// Primary implements routing.Cluster.
+func (s groupsSeen) Primary(group string) routing.Primary {
 	p := s.n.sighted(group, s.recorded(group))
 	s.n.addOutlook(group, &p)
 	return p
 }
 
 // recorded is the primary that the local state shows.
-func (s groupsSeen) recorded(group string) proxy.Primary {
+func (s groupsSeen) recorded(group string) routing.Primary {
 	g, ok := s.n.machine.Group(group)
-	p := proxy.Primary{Epoch: g.GetEpoch(), Holder: g.GetHolder(), Exists: ok}
+	p := routing.Primary{Epoch: g.GetEpoch(), Holder: g.GetHolder(), Exists: ok}
 	if !ok {
 		ready, _ := s.n.Ready()
 		p.Exists = !ready
@@ -265,7 +272,7 @@ func (s groupsSeen) recorded(group string) proxy.Primary {
 	return p
 }
 
-// Standbys implements proxy.Cluster. Gates at the main site send no read requests to another site.
+// Standbys implements routing.Cluster. Gates at the main site send no read requests to another site.
 func (s groupsSeen) Standbys(group string) []string {
 	ready := s.ready(group)
 	offSite := s.n.members.OffSite()
@@ -292,7 +299,7 @@ func (s groupsSeen) ready(group string) []string {
 	return ready
 }
 
-// candidates implements proxy.Config.Candidates.
+// candidates implements routing.Live.Candidates.
 func (s groupsSeen) candidates(group string) []string {
 	g, _ := s.n.machine.Group(group)
 	r, _ := s.n.machine.Rollout(group)
@@ -301,44 +308,44 @@ func (s groupsSeen) candidates(group string) []string {
 		func(id string) bool { return !slices.Contains(ready, id) })
 }
 
-// Peer implements proxy.Cluster.
-func (s groupsSeen) Peer(node string) (proxy.Peer, bool) {
+// Peer implements routing.Cluster.
+func (s groupsSeen) Peer(node string) (routing.Peer, bool) {
 	if node == s.n.cfg.NodeID {
-		return proxy.Peer{Address: s.n.gateAdvertise()}, true
+		return routing.Peer{Address: s.n.gateAdvertise()}, true
 	}
 	return s.n.gates.find(node)
 }
 
-// Changed implements proxy.Cluster. Gates that move are found by the next attempt.
+// Changed implements routing.Cluster. Gates that move are found by the next attempt.
 func (s groupsSeen) Changed() <-chan struct{} { return s.n.machine.Changed() }
 
 // gates are those of the other nodes, as they have said.
 type gates struct {
 	mu    sync.RWMutex
-	known map[string]proxy.Peer
+	known map[string]routing.Peer
 	// replaced counts the changes of known gates.
 	replaced atomic.Uint64
 }
 
-func (g *gates) find(node string) (proxy.Peer, bool) {
+func (g *gates) find(node string) (routing.Peer, bool) {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	p, ok := g.known[node]
 	return p, ok
 }
 
-func (g *gates) all() map[string]proxy.Peer {
+func (g *gates) all() map[string]routing.Peer {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	return maps.Clone(g.known)
 }
 
 // learn reports whether that is news.
-func (g *gates) learn(node string, p proxy.Peer) bool {
+func (g *gates) learn(node string, p routing.Peer) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.known == nil {
-		g.known = map[string]proxy.Peer{}
+		g.known = map[string]routing.Peer{}
 	}
 	before, ok := g.known[node]
 	if before == p || !ok && len(g.known) >= datadir.MaxAddresses {
@@ -409,7 +416,7 @@ func (n *Node) learnGate(hello *peerpb.HelloRequest) {
 		n.log.Warn("cannot use the gate of a peer", "peer", hello.GetNodeId(), "error", err)
 		return
 	}
-	if n.gates.learn(hello.GetNodeId(), proxy.Peer{
+	if n.gates.learn(hello.GetNodeId(), routing.Peer{
 		Address:     g.GetAddress(),
 		Pass:        g.GetPass(),
 		Certificate: string(g.GetCertificateSha256()),

@@ -13,7 +13,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/engine/evidence"
 	"github.com/hastate/hastate/internal/engine/kinds"
-	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/serverside"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	"github.com/hastate/hastate/internal/primary/holder"
 	"github.com/hastate/hastate/internal/primary/rollout"
@@ -21,7 +21,7 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// members implements proxy.Config.Members. At equal priority the primary comes first.
+// members implements routing.Live.Members. At equal priority the primary comes first.
 func (s groupsSeen) members(group string) []string {
 	g, _ := s.n.machine.Group(group)
 	r, _ := s.n.machine.Rollout(group)
@@ -68,12 +68,12 @@ func (s groupsSeen) poolModel(group string, nodes []string) string {
 	return s.model(group, nodes[1+max(0, same)])
 }
 
-// instanceStatus implements proxy.Instance.Status.
-func (n *Node) instanceStatus(group string) proxy.InstanceStatus {
+// instanceStatus implements serverside.Instance.Status.
+func (n *Node) instanceStatus(group string) serverside.InstanceStatus {
 	s := n.holders[group].Status().Status
 	r, _ := n.machine.Rollout(group)
 	incoming := rollout.Active(r) && s.Model.GetDigest() == rollout.Goal(r).GetDigest()
-	return proxy.InstanceStatus{
+	return serverside.InstanceStatus{
 		Incoming: incoming, Reverting: !incoming && r.GetPhase() == pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK,
 		Model: modelID(s.Model), Running: int(s.InFlight), Queued: int(s.Queued), Isolated: n.drills.isolation.Active(),
 		Steps: s.Steps, Coarse: s.Coarse, Suspicion: s.Suspicion,
@@ -81,7 +81,7 @@ func (n *Node) instanceStatus(group string) proxy.InstanceStatus {
 	}
 }
 
-// loadedModels returns proxy.Instance.LoadedModels.
+// loadedModels returns serverside.Instance.LoadedModels.
 func (n *Node) loadedModels(in InstanceConfig) func() []string {
 	if !kinds.Of(in.Attach.Kind).Swaps(in.Attach.Model) {
 		return nil

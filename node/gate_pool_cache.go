@@ -22,7 +22,7 @@ type cachedPool struct {
 	members   []string
 }
 
-// members implements proxy.Config.Members.
+// members implements routing.Live.Members.
 func (c *poolCache) members(group string) []string {
 	n := c.groups.n
 	if _, ok := n.machine.Group(group); !ok {

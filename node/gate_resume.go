@@ -10,7 +10,7 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// inference implements proxy.Config.Inference. A preset reports its name as the engine, so a node
+// inference implements routing.Live.Inference. A preset reports its name as the engine, so a node
 // without an instance knows it too.
 func (s groupsSeen) inference(group string) bool {
 	for _, in := range s.n.cfg.Instances {
@@ -23,7 +23,7 @@ func (s groupsSeen) inference(group string) bool {
 	})
 }
 
-// kind implements proxy.Config.Kind.
+// kind implements routing.Live.Kind.
 func (s groupsSeen) kind(group string) (kind string) {
 	for _, in := range s.n.machine.Instances(group) {
 		switch engine := in.GetEngine(); {
@@ -37,7 +37,7 @@ func (s groupsSeen) kind(group string) (kind string) {
 	return kind
 }
 
-// model implements proxy.Config.Model. A server that is down or has failed reports no model, or one
+// model implements routing.Live.Model. A server that is down or has failed reports no model, or one
 // without its digest.
 func (s groupsSeen) model(group, node string) string {
 	in, _ := s.n.machine.Instance(group, node)
@@ -54,7 +54,7 @@ func modelID(m *pb.ModelRef) string {
 	return cmp.Or(m.GetDigest(), m.GetName()+":"+m.GetVersion())
 }
 
-// modelVersion implements proxy.Instance.Version. A server with several models in memory has none,
+// modelVersion implements serverside.Instance.Version. A server with several models in memory has none,
 // unless the configuration declares one, because a request may have used any of them.
 func (n *Node) modelVersion(in InstanceConfig) string {
 	status := n.holders[in.Group].Status().Status

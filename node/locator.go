@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate/internal/base/clock"
-	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -102,7 +102,7 @@ func (n *Node) sightings() map[string]*pb.PrimarySighting {
 
 // sighted returns the primary that another node has reported for a group, if that is newer than p,
 // which is what the local state shows.
-func (n *Node) sighted(group string, p proxy.Primary) proxy.Primary {
+func (n *Node) sighted(group string, p routing.Primary) routing.Primary {
 	s, ok := n.locator.Primary(group)
 	if !ok || s.Epoch < p.Epoch || s.Epoch == p.Epoch && (p.Node != "" || p.Holder == "") {
 		return p
@@ -111,7 +111,7 @@ func (n *Node) sighted(group string, p proxy.Primary) proxy.Primary {
 	if s.Relayed {
 		patience += n.cfg.Profile.Renew
 	}
-	return proxy.Primary{
+	return routing.Primary{
 		Node:   s.Node,
 		Holder: s.Node,
 		Epoch:  s.Epoch,

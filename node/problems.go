@@ -21,7 +21,7 @@ func (n *Node) problems() []problem.Problem {
 	// That no leader is known, or that the node is behind, the status says by itself.
 	problems := slices.Concat(
 		n.storageProblems(), n.discovery.Problems(), n.gateAddressProblems(n.discovery.Peers()),
-		n.recovery.Problems(), n.routes.Problems(), n.gate.ProblemDetails(), n.promotionProblems(),
+		n.recovery.Problems(), n.routes.Problems(), n.gate.Problems(), n.promotionProblems(),
 		n.taskProblems(), n.backups.Problems(), n.crashProblems(),
 		withCode(problem.DataDirectoryMissing, n.dir.Problem()), n.revocationProblems(), n.removedHosts.problems(),
 	)

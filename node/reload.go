@@ -12,7 +12,7 @@ import (
 
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/engine/adapter"
-	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -36,7 +36,7 @@ func (n *Node) PrepareReload(ctx context.Context, force bool) error {
 	if n.gate == nil {
 		return nil
 	}
-	if err := n.gateReloader.Quiesce(n.planKeptRoles(ctx), n.stopDrain, force); err != nil {
+	if err := n.gate.Quiesce(n.planKeptRoles(ctx), n.stopDrain, force); err != nil {
 		return fmt.Errorf(
 			"%w: try again, raise it with 'hactl group set', or interrupt them with 'hanode reload --force'",
 			err,
@@ -73,7 +73,7 @@ func (n *Node) serveGate(ctx context.Context) error {
 		return err
 	case <-ctx.Done():
 	}
-	if n.gateReloader.Retiring() {
+	if n.gate.Retiring() {
 		return nil
 	}
 	return n.stopGate()
@@ -90,26 +90,26 @@ func (n *Node) detachGate(ctx context.Context) {
 				slices.ContainsFunc(seen.ready(in.Group), func(id string) bool { return id != n.cfg.NodeID })
 		})
 	})
-	n.gateReloader.Follow(n.routingTable(n.gates.all()))
+	n.gate.Follow(n.routingTable(n.gates.all()))
 	n.shareRunning()
 }
 
 // RoutingTable returns the routes for the gate of a previous process of this node, or nil if none
 // are known. They include the secrets with which gates authenticate each other.
-func (n *Node) RoutingTable() *proxy.RoutingTable {
-	if _, caughtUp := n.reads.FreshAsOf(); !caughtUp || n.gate == nil || n.gateReloader.Retiring() {
+func (n *Node) RoutingTable() *routing.Table {
+	if _, caughtUp := n.reads.FreshAsOf(); !caughtUp || n.gate == nil || n.gate.Retiring() {
 		return nil
 	}
 	own := n.helloToMember().GetGate()
-	peers := map[string]proxy.Peer{
+	peers := map[string]routing.Peer{
 		n.cfg.NodeID: {Address: n.GateAddress(), Pass: own.GetPass(), Certificate: string(own.GetCertificateSha256())},
 	}
 	maps.Copy(peers, n.gates.all())
 	return n.routingTable(peers)
 }
 
-func (n *Node) routingTable(peers map[string]proxy.Peer) *proxy.RoutingTable {
-	return n.gateReloader.Table(n.routedGroups(), peers)
+func (n *Node) routingTable(peers map[string]routing.Peer) *routing.Table {
+	return n.gate.Table(n.routedGroups(), peers)
 }
 
 func (n *Node) routedGroups() []string {
@@ -144,18 +144,18 @@ func (n *Node) Pending() string {
 
 // CloseForReload is Close, except for the gate, which keeps accepting connections. retire makes it
 // stop that, and waits for its requests, which follow the next process's routes.
-func (n *Node) CloseForReload() (retire func(ctx context.Context, routes func() *proxy.RoutingTable) error, err error) {
+func (n *Node) CloseForReload() (retire func(ctx context.Context, routes func() *routing.Table) error, err error) {
 	n.services.Wait()
 	responses := n.gateClient
 	n.gateClient = nil
 	n.gateListener = nil
-	return func(ctx context.Context, routes func() *proxy.RoutingTable) (err error) {
+	return func(ctx context.Context, routes func() *routing.Table) (err error) {
 		if n.gate != nil {
-			poll := func() *proxy.RoutingTable {
+			poll := func() *routing.Table {
 				n.shareRunning()
 				return routes()
 			}
-			err = errors.Join(n.gateReloader.Retire(ctx, poll), n.stopGate())
+			err = errors.Join(n.gate.Retire(ctx, poll), n.stopGate())
 			n.shareRunning()
 		}
 		if responses != nil {

@@ -75,7 +75,7 @@ func survivesDemotion(in InstanceConfig) bool {
 		len(in.Attach.Hooks.Demote) == 0
 }
 
-// holds implements proxy.Instance.Holds.
+// holds implements serverside.Instance.Holds.
 func (n *Node) holds(group string, epoch uint64) bool {
 	if n.keepsRole(group) {
 		return n.kept.leases.Load().Of(group).Holds(epoch, n.cfg.Clock.Now)
@@ -83,7 +83,7 @@ func (n *Node) holds(group string, epoch uint64) bool {
 	return n.holders[group].Holds(epoch)
 }
 
-// awaitLease implements proxy.Instance.AwaitLease.
+// awaitLease implements serverside.Instance.AwaitLease.
 func (n *Node) awaitLease(ctx context.Context, in InstanceConfig, epoch uint64) bool {
 	if !n.keepsRole(in.Group) {
 		return n.holders[in.Group].AwaitLease(ctx, epoch)

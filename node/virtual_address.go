@@ -19,7 +19,7 @@ func (n *Node) newVirtualAddress() *vip.Address {
 				nodes = append(nodes, node)
 			}
 		}
-		if n.gateReloader.Retiring() { // the next process must keep the address for this one's clients
+		if n.gate.Retiring() { // the next process must keep the address for this one's clients
 			nodes = append(nodes, n.cfg.NodeID)
 		}
 		return nodes

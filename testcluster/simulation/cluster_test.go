@@ -20,6 +20,8 @@ import (
 	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
+	"github.com/hastate/hastate/internal/gate/serverside"
 	"github.com/hastate/hastate/internal/reload"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -43,7 +45,7 @@ type cluster struct {
 
 	// state guards the fields below, and those of the nodes.
 	state   sync.Mutex
-	primary proxy.Primary
+	primary routing.Primary
 	// leaseEndedAt is when the last primary lost its lease.
 	leaseEndedAt time.Time
 	noQuorum     bool
@@ -62,9 +64,8 @@ type node struct {
 	// peers has the address of each node, as seen from here.
 	peers map[string]string
 
-	gate     *proxy.Gate
-	reloader *proxy.Reloader
-	port     *sharedPort
+	gate *proxy.Gate
+	port *sharedPort
 	// status is the latest from the health checks of its server.
 	status adapter.Status
 	// model is the version that the server had then.
@@ -99,7 +100,7 @@ func openCluster(r *run, keysFile string) *cluster {
 		keysFile: keysFile,
 		byName:   map[string]*node{},
 		changed:  make(chan struct{}),
-		primary:  proxy.Primary{Exists: true},
+		primary:  routing.Primary{Exists: true},
 	}
 	for i := range len(r.hosts) + 1 {
 		n, host := &node{cluster: c, server: -1, model: "m:v1"}, 100
@@ -170,19 +171,21 @@ func (c *cluster) logger(name string) *slog.Logger {
 func (n *node) startGate() {
 	c := n.cluster
 	cfg := proxy.Config{
-		Settings:   c.initSettings(),
-		Node:       n.name,
-		Cluster:    n,
-		Logger:     c.logger(n.name),
-		Candidates: n.Standbys,
-		Members:    c.members,
-		Quorum:     func() bool { return !get(c, &c.noQuorum) },
-		Inference:  func(string) bool { return true },
-		Kind:       func(string) string { return c.engine.kind.preset() },
-		Model:      func(_, name string) string { return get(c, &c.find(name).model) },
+		Settings: c.initSettings(),
+		Node:     n.name,
+		Logger:   c.logger(n.name),
+		Live: routing.Live{
+			Cluster:    n,
+			Candidates: n.Standbys,
+			Members:    c.members,
+			Quorum:     func() bool { return !get(c, &c.noQuorum) },
+			Inference:  func(string) bool { return true },
+			Kind:       func(string) string { return c.engine.kind.preset() },
+			Model:      func(_, name string) string { return get(c, &c.find(name).model) },
+		},
 	}
 	if n.server >= 0 {
-		in := proxy.Instance{
+		in := serverside.Instance{
 			Group:            group,
 			Address:          c.engines[n.server].address.String(),
 			Kind:             c.engine.kind.preset(),
@@ -199,12 +202,12 @@ func (n *node) startGate() {
 		if c.engine.declared {
 			in.Capacity = c.engine.slots
 		}
-		cfg.Instances = []proxy.Instance{in}
+		cfg.Instances = []serverside.Instance{in}
 	}
 	g, err := proxy.New(cfg)
 	must(err)
-	reloader, port := proxy.NewReloader(g), newSharedPort(n.listener.Addr())
-	c.update(func() { n.gate, n.reloader, n.port = g, reloader, port })
+	port := newSharedPort(n.listener.Addr())
+	c.update(func() { n.gate, n.port = g, port })
 	counts, err := reload.OpenCounts(n.countsFile)
 	must(err)
 	c.tasks.Go(func() {
@@ -264,7 +267,7 @@ func (c *cluster) elect() {
 		standbys := c.nodes[0].Standbys(group)
 		if quorum && len(standbys) > 0 && time.Since(get(c, &c.leaseEndedAt)) >= electionTime {
 			c.update(func() {
-				c.primary = proxy.Primary{Node: standbys[0], Holder: standbys[0], Epoch: p.Epoch + 1, Exists: true}
+				c.primary = routing.Primary{Node: standbys[0], Holder: standbys[0], Epoch: p.Epoch + 1, Exists: true}
 			})
 		}
 	}
@@ -288,7 +291,7 @@ func (n *node) endLease(epoch uint64) {
 	get(n.cluster, &n.gate).RoleChanged(group, true)
 }
 
-func (n *node) Primary(string) proxy.Primary {
+func (n *node) Primary(string) routing.Primary {
 	p := get(n.cluster, &n.primary)
 	p.Starting = p.Node == "" && n.expectsServer()
 	p.Restarting = p.Node == "" && n.expectsRestart()
@@ -316,17 +319,17 @@ func (n *node) Standbys(string) []string {
 	return slices.DeleteFunc(n.members(group), func(name string) bool { return name == primary || !n.ready(name) })
 }
 
-func (n *node) Peer(name string) (proxy.Peer, bool) {
+func (n *node) Peer(name string) (routing.Peer, bool) {
 	if name == "" || get(n.cluster, &n.find(name).gate) == nil {
-		return proxy.Peer{}, false
+		return routing.Peer{}, false
 	}
-	return proxy.Peer{Address: n.peers[name], Pass: get(n.cluster, &n.find(name).gate).Pass()}, true
+	return routing.Peer{Address: n.peers[name], Pass: get(n.cluster, &n.find(name).gate).Pass()}, true
 }
 
-func (c *cluster) peersAt(addresses map[string]string) map[string]proxy.Peer {
-	peers := map[string]proxy.Peer{}
+func (c *cluster) peersAt(addresses map[string]string) map[string]routing.Peer {
+	peers := map[string]routing.Peer{}
 	for _, n := range c.nodes {
-		peers[n.name] = proxy.Peer{Address: addresses[n.name], Pass: get(c, &n.gate).Pass()}
+		peers[n.name] = routing.Peer{Address: addresses[n.name], Pass: get(c, &n.gate).Pass()}
 	}
 	return peers
 }
@@ -348,7 +351,7 @@ func (c *cluster) startAppGate(index int) (address string) {
 	c.tasks.Go(func() {
 		for c.ctx.Err() == nil {
 			changed := get(c, &c.changed)
-			table := get(c, &c.nodes[len(c.nodes)-1].reloader).AppTable([]string{group}, c.peersAt(addresses))
+			table := get(c, &c.nodes[len(c.nodes)-1].gate).AppTable([]string{group}, c.peersAt(addresses))
 			_ = retry.Sleep(c.ctx, at.delay)
 			if c.down(at, func(outage) time.Duration { return s }) { // it takes a moment to reconnect to a member
 				_ = retry.Sleep(c.ctx, 100*ms)
@@ -382,13 +385,13 @@ func (c *cluster) withdraw(server int) (restore func()) {
 // reload replaces a node's gate with the steps of "hanode reload".
 func (c *cluster) reload(server int) {
 	n := c.nodes[server]
-	old := get(c, &n.reloader)
+	old := get(c, &n.gate)
 	if old.Quiesce(reload.WithServersKept(c.ctx), func(string) time.Duration { return drainTimeout }, false) != nil {
 		return
 	}
 	oldGate := get(c, &n.gate)
 	n.startGate()
-	routes := func() *proxy.RoutingTable { return get(c, &n.reloader).Table([]string{group}, c.peersAt(n.peers)) }
+	routes := func() *routing.Table { return get(c, &n.gate).Table([]string{group}, c.peersAt(n.peers)) }
 	old.Follow(routes())
 	oldGate.Withdraw(expired(), group)
 	c.tasks.Go(func() { _ = old.Retire(c.ctx, routes) })

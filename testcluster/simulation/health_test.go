@@ -12,7 +12,7 @@ import (
 	"github.com/hastate/hastate/internal/engine/child"
 	"github.com/hastate/hastate/internal/engine/evidence"
 	"github.com/hastate/hastate/internal/engine/tracker"
-	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/serverside"
 	"github.com/hastate/hastate/internal/status/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -193,11 +193,11 @@ func (n *node) work() evidence.Work {
 	return work
 }
 
-// instanceStatus implements proxy.Instance.Status.
-func (n *node) instanceStatus() proxy.InstanceStatus {
+// instanceStatus implements serverside.Instance.Status.
+func (n *node) instanceStatus() serverside.InstanceStatus {
 	status := get(n.cluster, &n.status)
 	model := get(n.cluster, &n.model)
-	return proxy.InstanceStatus{
+	return serverside.InstanceStatus{
 		Model:     model,
 		Incoming:  model != "m:v1",
 		Failed:    failed(status),

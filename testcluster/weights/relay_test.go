@@ -19,6 +19,8 @@ import (
 
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
+	"github.com/hastate/hastate/internal/gate/serverside"
 )
 
 // answer is what a client makes of a stream in any API.
@@ -132,12 +134,12 @@ func (r *relay) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 // oneNode is a cluster whose only node is always the primary.
 type oneNode struct{}
 
-func (oneNode) Primary(string) proxy.Primary {
-	return proxy.Primary{Node: "n1", Holder: "n1", Epoch: 1, Exists: true}
+func (oneNode) Primary(string) routing.Primary {
+	return routing.Primary{Node: "n1", Holder: "n1", Epoch: 1, Exists: true}
 }
-func (oneNode) Standbys(string) []string       { return nil }
-func (oneNode) Peer(string) (proxy.Peer, bool) { return proxy.Peer{}, false }
-func (oneNode) Changed() <-chan struct{}       { return nil }
+func (oneNode) Standbys(string) []string         { return nil }
+func (oneNode) Peer(string) (routing.Peer, bool) { return routing.Peer{}, false }
+func (oneNode) Changed() <-chan struct{}         { return nil }
 
 // startRelay also starts the gate.
 func startRelay(t *testing.T, kind string, server post, mode resume.Mode) *relay {
@@ -148,10 +150,9 @@ func startRelay(t *testing.T, kind string, server post, mode resume.Mode) *relay
 	g := must(proxy.New(proxy.Config{
 		Settings: proxy.Settings{Group: "g", Resume: mode},
 		Node:     "n1",
-		Cluster:  oneNode{},
+		Live:     routing.Live{Cluster: oneNode{}, Kind: func(string) string { return kind }},
 		Logger:   slog.New(slog.DiscardHandler),
-		Kind:     func(string) string { return kind },
-		Instances: []proxy.Instance{{
+		Instances: []serverside.Instance{{
 			Group:   "g",
 			Address: front.Listener.Addr().String(),
 			Lease:   func() (uint64, bool) { return 1, true },

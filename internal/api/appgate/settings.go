@@ -9,6 +9,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
 )
 
 // chooseSettings sets source. members are those that respond, the best informed first. It needs mu.
@@ -49,7 +50,7 @@ func (f *follower) chooseSettings(members []*member) {
 }
 
 // noteGroups updates appeared.
-func (f *follower) noteGroups(groups map[string]proxy.GroupRouting) {
+func (f *follower) noteGroups(groups map[string]routing.Group) {
 	f.updates++
 	appeared := make(map[string]int, len(groups))
 	for name := range groups {
@@ -60,7 +61,7 @@ func (f *follower) noteGroups(groups map[string]proxy.GroupRouting) {
 
 // supersedes reports whether next serves every model name that current does, and one of them
 // better: from a group that has a primary where current's has none, or from a newer one.
-func (f *follower) supersedes(next, current proxy.Settings, groups map[string]proxy.GroupRouting) (better bool) {
+func (f *follower) supersedes(next, current proxy.Settings, groups map[string]routing.Group) (better bool) {
 	serves := func(group string) bool { return groups[group].Primary.Node != "" }
 	from := groupsByMatch(current)
 	to := groupsByMatch(next)

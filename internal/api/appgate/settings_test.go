@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
 )
 
 func TestChooseSettings_FollowsAChangeOfModels(t *testing.T) {
@@ -36,16 +37,16 @@ func TestChooseSettings_FollowsAChangeOfModels(t *testing.T) {
 	} {
 		f := &follower{}
 		for _, s := range append([]step{{"old other !first", before, before}}, steps...) {
-			groups := map[string]proxy.GroupRouting{}
+			groups := map[string]routing.Group{}
 			for group := range strings.FieldsSeq(s.groups) {
 				name, down := strings.CutPrefix(group, "!")
-				groups[name] = proxy.GroupRouting{Primary: proxy.Primary{Node: map[bool]string{false: "n1"}[down]}}
+				groups[name] = routing.Group{Primary: routing.Primary{Node: map[bool]string{false: "n1"}[down]}}
 			}
 			with := func(routes string, hasServer bool) *member {
 				table := &proxy.AppTable{
-					Node:         routes,
-					HasServer:    hasServer,
-					RoutingTable: proxy.RoutingTable{Groups: groups},
+					Node:      routes,
+					HasServer: hasServer,
+					Table:     routing.Table{Groups: groups},
 				}
 				for route := range strings.FieldsSeq(routes) {
 					model, group, _ := strings.Cut(route, "=")

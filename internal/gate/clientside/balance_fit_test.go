@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate/internal/gate/balance"
 	"github.com/hastate/hastate/internal/gate/protocol"
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/serverside"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
 )
 
@@ -113,8 +114,8 @@ func upgraded(ids string) func(*proxy.Config) {
 	return func(c *proxy.Config) {
 		c.Model = func(_, node string) string { return version(node) }
 		for i := range c.Instances {
-			c.Instances[i].Status = func() proxy.InstanceStatus {
-				return proxy.InstanceStatus{Model: version(c.Node), Incoming: version(c.Node) == "new"}
+			c.Instances[i].Status = func() serverside.InstanceStatus {
+				return serverside.InstanceStatus{Model: version(c.Node), Incoming: version(c.Node) == "new"}
 			}
 		}
 	}

@@ -19,6 +19,8 @@ import (
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/protocol"
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
+	"github.com/hastate/hastate/internal/gate/serverside"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
 	"github.com/hastate/hastate/internal/testutil/metrictest"
 	"github.com/hastate/hastate/internal/testutil/wait"
@@ -64,7 +66,7 @@ func TestFallback_StandbyServesWhileThePrimaryRefusesConnections(t *testing.T) {
 		}
 		n1.Stop()
 		wantFallback(t, n3, proxy.FallbackStandby, "n2")
-		if got := n2.Gate.Tally("default", 7); got != (proxy.Tally{}) {
+		if got := n2.Gate.Tally("default", 7); got != (serverside.Tally{}) {
 			t.Errorf("fallback requests count toward a rollout: %+v", got)
 		}
 	})
@@ -163,7 +165,7 @@ func TestFallback_RequestsLeaveAHungPrimaryWhenItsRenewalIsOverdue(t *testing.T)
 		go func() {
 			<-arrived
 			w.Hang("n1")
-			w.See("n2", proxy.Primary{Node: "n1", Epoch: 7, Exists: true, Silent: true})
+			w.See("n2", routing.Primary{Node: "n1", Epoch: 7, Exists: true, Silent: true})
 		}()
 		wantFallback(t, n2, proxy.FallbackStandby, "n2") // was waiting
 		wantFallback(t, n2, proxy.FallbackStandby, "n2") // is new

@@ -14,7 +14,7 @@ import (
 
 	"github.com/hastate/hastate/internal/gate/buffer"
 	"github.com/hastate/hastate/internal/gate/protocol"
-	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
 )
 
@@ -54,7 +54,7 @@ func TestForward_ClientHasLeft(t *testing.T) {
 
 // A free connection to a gate is older than what is known of that now.
 func TestForward_ChangedPeer(t *testing.T) {
-	for name, peer := range map[string]proxy.Peer{
+	for name, peer := range map[string]routing.Peer{
 		"unknown":  {},
 		"with TLS": {Address: "127.0.0.1:1", Certificate: "a"},
 	} {
@@ -64,7 +64,7 @@ func TestForward_ChangedPeer(t *testing.T) {
 				w := gatetest.NewWorld(t)
 				primary, entry := w.Add("n1", gatetest.Tell("n1", &calls)), w.Add("n2", nil)
 				entry.ConnectPeer(t, "n1")
-				w.SetPeers(map[string]proxy.Peer{"n1": peer})
+				w.SetPeers(map[string]routing.Peer{"n1": peer})
 				w.Serve(primary, 7)
 				v := gatetest.Visit(t, entry)
 				v.Send(gatetest.RawRequest("POST", "/", ""))
@@ -112,7 +112,7 @@ func TestPeer_WrongGateIsRedialed(t *testing.T) {
 					if keepsConnection {
 						wrong = refusing.Listener.Addr().String()
 					}
-					w.SetPeers(map[string]proxy.Peer{"n2": {Address: wrong, Pass: primary.Gate.Pass()}})
+					w.SetPeers(map[string]routing.Peer{"n2": {Address: wrong, Pass: primary.Gate.Pass()}})
 					w.Serve(primary, 7)
 					var corrected sync.WaitGroup
 					defer corrected.Wait()

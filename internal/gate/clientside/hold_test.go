@@ -20,6 +20,7 @@ import (
 
 	"github.com/hastate/hastate/internal/gate/clientside"
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
 )
 
@@ -59,7 +60,7 @@ func TestHold_NoSuchGroup(t *testing.T) {
 		n := w.Add("n1", nil, func(c *proxy.Config) {
 			c.Group, c.Limits = "chatt", proxy.Limits{HoldTime: time.Millisecond}
 		})
-		w.See("n1", proxy.Primary{})
+		w.See("n1", routing.Primary{})
 		res, text := gatetest.Ask(t, n, "GET", "/", "")
 		if res.StatusCode != 503 ||
 			!strings.Contains(text, `group \"chatt\": no node has a model server of this group`) {
@@ -129,7 +130,7 @@ func TestHold_Limits(t *testing.T) {
 		if res, text := gatetest.Ask(t, n, "GET", "/", "", "X-HA-Group", "nobody"); res.StatusCode != 503 {
 			t.Errorf("a group without a primary: %d %q", res.StatusCode, text)
 		}
-		w.See("n1", proxy.Primary{})
+		w.See("n1", routing.Primary{})
 		if res, text := gatetest.Ask(t, n, "GET", "/", "", "X-HA-Group", "nobody"); res.StatusCode != 404 ||
 			strings.Contains(text, "primary") {
 			t.Errorf("a group that does not exist: %d %q", res.StatusCode, text)
@@ -153,7 +154,7 @@ func TestHold_GroupThatBegins(t *testing.T) {
 				w := gatetest.NewWorld(t)
 				w.Add("n1", gatetest.Tell("n1", nil))
 				w.Add("n2", nil)
-				w.SetPrimary(proxy.Primary{})
+				w.SetPrimary(routing.Primary{})
 				n := w.Node(c.node)
 				answer := make(chan string, 1)
 				go func() {

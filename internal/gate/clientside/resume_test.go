@@ -16,6 +16,8 @@ import (
 	"github.com/hastate/hastate/internal/gate/clientside"
 	"github.com/hastate/hastate/internal/gate/protocol"
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
+	"github.com/hastate/hastate/internal/gate/serverside"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
 )
 
@@ -39,9 +41,9 @@ func TestResume(t *testing.T) {
 			old.World.Serve(next, 9)
 		}},
 		{"the host hangs", true, func(old, next *gatetest.Node, _ *gatetest.Halfway) {
-			old.World.See(old.ID, proxy.Primary{Node: old.ID, Epoch: 7, Exists: true})
+			old.World.See(old.ID, routing.Primary{Node: old.ID, Epoch: 7, Exists: true})
 			next.Hold(9, false)
-			old.World.SetPrimary(proxy.Primary{Node: next.ID, Epoch: 9, Exists: true})
+			old.World.SetPrimary(routing.Primary{Node: next.ID, Epoch: 9, Exists: true})
 		}},
 		{
 			"the lease ends, through another gate",
@@ -362,7 +364,7 @@ func TestResume_ReturnsToItsModelVersion(t *testing.T) {
 			c.Members = func(string) []string { return []string{"n1", "n2"} }
 			c.Model = func(_, node string) string { return "m:" + node }
 			for i := range c.Instances {
-				c.Instances[i].Status = func() proxy.InstanceStatus { return proxy.InstanceStatus{Model: "m:" + c.Node} }
+				c.Instances[i].Status = func() serverside.InstanceStatus { return serverside.InstanceStatus{Model: "m:" + c.Node} }
 			}
 		}
 		w := gatetest.NewWorld(t)

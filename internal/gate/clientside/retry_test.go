@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate/internal/gate/buffer"
 	"github.com/hastate/hastate/internal/gate/protocol"
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
 )
 
@@ -167,7 +168,7 @@ func TestRetry_LargeBody(t *testing.T) {
 		}))
 		entry := w.Add("n2", nil, func(c *proxy.Config) { c.Limits.KeptBody = 1000 })
 		w.Serve(n1, 7)
-		w.See("n2", proxy.Primary{Node: "n1", Epoch: 6, Exists: true})
+		w.See("n2", routing.Primary{Node: "n1", Epoch: 6, Exists: true})
 		answer := make(chan string, 1)
 		go func() {
 			_, text, err := gatetest.TryAsk(t, entry, "POST", "/", strings.Repeat("x", 5<<20))
@@ -179,7 +180,7 @@ func TestRetry_LargeBody(t *testing.T) {
 			}
 			return nil
 		})
-		w.See("n2", proxy.Primary{Node: "n1", Epoch: 7, Exists: true})
+		w.See("n2", routing.Primary{Node: "n1", Epoch: 7, Exists: true})
 		if got := <-answer; got != "5242880 <nil><nil>" && got != "5242880<nil><nil>" {
 			t.Error(got)
 		}
@@ -198,7 +199,7 @@ func TestRetry_HeadersOfGates(t *testing.T) {
 		n2 := w.Add("n2", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			fmt.Fprint(w, r.Header[protocol.HeaderPass], r.Header[protocol.HeaderEpoch])
 		}))
-		w.See("n2", proxy.Primary{Node: "n1", Epoch: 7, Exists: true}) // which refuses
+		w.See("n2", routing.Primary{Node: "n1", Epoch: 7, Exists: true}) // which refuses
 		v := gatetest.Visit(t, n2)
 		v.Send("POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 0\r\nKeep-Alive: 5\r\n\r\n")
 		gatetest.Until(t, func() error {

@@ -14,11 +14,12 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/engine/evidence"
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/serverside"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
 )
 
 // stalledStatus is that of a server that its health checks have ejected for a stall.
-var stalledStatus = proxy.InstanceStatus{Steps: 7, Suspicion: evidence.Suspicion{Stuck: 5 * time.Second}}
+var stalledStatus = serverside.InstanceStatus{Steps: 7, Suspicion: evidence.Suspicion{Stuck: 5 * time.Second}}
 
 // scriptedAttempt is what a server does with one attempt of a stream.
 type scriptedAttempt struct {
@@ -26,7 +27,7 @@ type scriptedAttempt struct {
 	reads time.Duration
 	// status, unless it is nil, is what the server reports from the start of the attempt. The server
 	// then sends its headers at once, as vLLM does.
-	status *proxy.InstanceStatus
+	status *serverside.InstanceStatus
 	// blocks holds those headers back.
 	blocks bool
 	// It then finishes the stream, unless one of these is set.
@@ -52,10 +53,10 @@ func (p *scriptedPool) start(t *testing.T) *gatetest.Node {
 
 	w := gatetest.NewWorld(t)
 	for _, name := range names {
-		var status atomic.Pointer[proxy.InstanceStatus]
-		status.Store(&proxy.InstanceStatus{Steps: 7})
+		var status atomic.Pointer[serverside.InstanceStatus]
+		status.Store(&serverside.InstanceStatus{Steps: 7})
 		reports := func(c *proxy.Config) {
-			c.Instances[0].Status = func() proxy.InstanceStatus { return *status.Load() }
+			c.Instances[0].Status = func() serverside.InstanceStatus { return *status.Load() }
 		}
 		p.nodes = append(p.nodes, w.Add(name, p.server(&status), gatetest.InferenceGroup, pooled, reports))
 	}
@@ -67,7 +68,7 @@ func (p *scriptedPool) start(t *testing.T) *gatetest.Node {
 	return entry
 }
 
-func (p *scriptedPool) server(status *atomic.Pointer[proxy.InstanceStatus]) http.HandlerFunc {
+func (p *scriptedPool) server(status *atomic.Pointer[serverside.InstanceStatus]) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
 		if r.URL.Path == gatetest.ChatPath { // a chat never ends
@@ -92,7 +93,7 @@ func (p *scriptedPool) server(status *atomic.Pointer[proxy.InstanceStatus]) http
 			return
 		}
 
-		status.Store(&proxy.InstanceStatus{Steps: 8})
+		status.Store(&serverside.InstanceStatus{Steps: 8})
 		send(`{"id":"c","choices":[{"index":0,"text":" word","finish_reason":null}]}`)
 		_ = retry.Sleep(r.Context(), time.Second)
 		switch {
@@ -171,7 +172,7 @@ func TestStall_ARequestWithoutOutputStallsAtMostTwoServers(t *testing.T) {
 
 func TestStall_AStreamInTheQueueOfAWorkingServerStays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		full := &proxy.InstanceStatus{Steps: 7, Running: 2, Queued: 1}
+		full := &serverside.InstanceStatus{Steps: 7, Running: 2, Queued: 1}
 		pool := &scriptedPool{script: []scriptedAttempt{{crashes: true}, {reads: 30 * time.Second, status: full}}}
 		if words := streamWords(t, pool.start(t)); words != 2 || pool.attempts.Load() != 2 {
 			t.Errorf("%d words in %d attempts, want 2 in 2", words, pool.attempts.Load())

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/serverside"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
@@ -42,9 +43,9 @@ func (s *countingServer) ServeHTTP(_ http.ResponseWriter, r *http.Request) {
 	}
 }
 
-func (s *countingServer) status() proxy.InstanceStatus {
+func (s *countingServer) status() serverside.InstanceStatus {
 	chats := int(s.chats.Load())
-	return proxy.InstanceStatus{Steps: uint64(time.Now().Unix()), Running: min(chats, 4), Queued: max(0, chats-4)}
+	return serverside.InstanceStatus{Steps: uint64(time.Now().Unix()), Running: min(chats, 4), Queued: max(0, chats-4)}
 }
 
 // startTwoServers returns two such servers, and a function that sends chats through a third gate.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/hastate/hastate/internal/engine/evidence"
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/serverside"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
@@ -23,23 +24,23 @@ type spilling struct {
 	entry *gatetest.Node
 	first *gatetest.Node
 	// status is that of n1.
-	status atomic.Pointer[proxy.InstanceStatus]
+	status atomic.Pointer[serverside.InstanceStatus]
 	// secondStatus is that of n2.
-	secondStatus atomic.Pointer[proxy.InstanceStatus]
+	secondStatus atomic.Pointer[serverside.InstanceStatus]
 }
 
 func newSpilling(t *testing.T, first, second http.Handler) *spilling {
 	t.Helper()
 	s := &spilling{}
-	s.status.Store(&proxy.InstanceStatus{Steps: 7})
-	s.secondStatus.Store(&proxy.InstanceStatus{Steps: 7})
+	s.status.Store(&serverside.InstanceStatus{Steps: 7})
+	s.secondStatus.Store(&serverside.InstanceStatus{Steps: 7})
 	pooled := func(c *proxy.Config) {
 		c.Balance = proxy.BalanceSpill
 		c.Members = func(string) []string { return []string{"n1", "n2"} }
 	}
-	reports := func(status *atomic.Pointer[proxy.InstanceStatus]) func(*proxy.Config) {
+	reports := func(status *atomic.Pointer[serverside.InstanceStatus]) func(*proxy.Config) {
 		return func(c *proxy.Config) {
-			c.Instances[0].Status = func() proxy.InstanceStatus { return *status.Load() }
+			c.Instances[0].Status = func() serverside.InstanceStatus { return *status.Load() }
 		}
 	}
 
@@ -165,7 +166,7 @@ func TestStall_AStreamWithOutputIsNotTheCauseThatHasItsID(t *testing.T) {
 		wait.Elapse(4 * time.Second)
 
 		suspicion := evidence.Suspicion{Stuck: 5 * time.Second, MayBeWorking: true}
-		s.status.Store(&proxy.InstanceStatus{Steps: 7, Suspicion: suspicion})
+		s.status.Store(&serverside.InstanceStatus{Steps: 7, Suspicion: suspicion})
 		wait.Elapse(10 * time.Second)
 		if second.checks.Load() == 0 {
 			t.Error("the stream has stayed")
@@ -190,7 +191,7 @@ func TestPool_AQueueBesideAnIdleEngine(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := newSpilling(t, newManual("n1"), newManual("n2"))
 				suspicion := evidence.Suspicion{PartlyIdle: c.partlyIdle}
-				s.status.Store(&proxy.InstanceStatus{Steps: 7, Running: 8, Queued: c.queued, Suspicion: suspicion})
+				s.status.Store(&serverside.InstanceStatus{Steps: 7, Running: 8, Queued: c.queued, Suspicion: suspicion})
 				if got := s.first.Pool()[0]; got.Capacity != c.capacity || got.PeakRunning != 8 {
 					t.Errorf("the report is %+v, want a capacity of %d and a peak of 8", got, c.capacity)
 				}
@@ -203,8 +204,11 @@ func TestStall_AStalledServerIsBetterThanALostOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var calls, stuck atomic.Int64
 		s := newStalling(t, gatetest.Tell("n1", &calls), gatetest.Tell("n2", &calls), func(c *proxy.Config) {
-			c.Instances[0].Status = func() proxy.InstanceStatus {
-				return proxy.InstanceStatus{Steps: 7, Suspicion: evidence.Suspicion{Stuck: time.Duration(stuck.Load())}}
+			c.Instances[0].Status = func() serverside.InstanceStatus {
+				return serverside.InstanceStatus{
+					Steps:     7,
+					Suspicion: evidence.Suspicion{Stuck: time.Duration(stuck.Load())},
+				}
 			}
 		})
 		s.stall()
@@ -278,7 +282,7 @@ func TestWrongServer_GetsRequestsOnlyIfAllAre(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var calls atomic.Int64
 		s := newSpilling(t, gatetest.Tell("n1", &calls), gatetest.Tell("n2", &calls))
-		wrong := &proxy.InstanceStatus{Steps: 7, Suspicion: evidence.Suspicion{Wrong: "its answers are empty"}}
+		wrong := &serverside.InstanceStatus{Steps: 7, Suspicion: evidence.Suspicion{Wrong: "its answers are empty"}}
 		servedBy := func() string {
 			wait.Elapse(time.Minute) // for the next report
 			res, _ := gatetest.Ask(t, s.entry, "POST", gatetest.ChatPath, "{}")

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/serverside"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
 )
 
@@ -117,8 +118,8 @@ func TestStandbysRoute_LeavesHungStandby(t *testing.T) {
 					}
 					<-r.Context().Done()
 				}), func(c *proxy.Config) {
-					c.Instances[0].Status = func() proxy.InstanceStatus {
-						return proxy.InstanceStatus{Failed: hung == "server" && arrived.Load()}
+					c.Instances[0].Status = func() serverside.InstanceStatus {
+						return serverside.InstanceStatus{Failed: hung == "server" && arrived.Load()}
 					}
 				})
 				primary := w.Add("n2", gatetest.Echo, gatetest.InferenceGroup, func(c *proxy.Config) {

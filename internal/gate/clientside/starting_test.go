@@ -14,6 +14,7 @@ import (
 
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
@@ -41,7 +42,7 @@ func TestHold_WhileAServerStarts(t *testing.T) {
 					_ = http.NewResponseController(w).Flush()
 					_, _ = io.WriteString(w, event)
 				}), func(c *proxy.Config) { c.Limits, c.Resume = proxy.Limits{HoldTime: time.Second}, resume.Always })
-				w.SetPrimary(proxy.Primary{Exists: true, Starting: true})
+				w.SetPrimary(routing.Primary{Exists: true, Starting: true})
 				plain := make(chan int, 1)
 				go func() {
 					res, _, err := gatetest.TryAsk(t, n, "POST", "/v1/completions", `{"model":"m","prompt":"p"}`)
@@ -71,7 +72,7 @@ func TestHold_WhileAServerStarts(t *testing.T) {
 				want := c.status
 				if c.status == 0 {
 					want = http.StatusServiceUnavailable
-					w.SetPrimary(proxy.Primary{Exists: true})
+					w.SetPrimary(routing.Primary{Exists: true})
 				} else {
 					w.Serve(n, 1)
 				}
@@ -91,7 +92,7 @@ func TestHold_WhileAServerStarts(t *testing.T) {
 }
 
 func TestHold_EndsWithTheCauseIfNoServerStarts(t *testing.T) {
-	for want, primary := range map[string]proxy.Primary{
+	for want, primary := range map[string]routing.Primary{
 		"for a model server to start":      {Exists: true, Starting: true},
 		"the model's spare fails to start": {Exists: true, SpareFailed: true},
 	} {
@@ -132,7 +133,7 @@ func TestHold_WhileTheOnlyServerRestarts(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := gatetest.NewWorld(t)
-				restarting := proxy.Primary{Exists: true, Restarting: true}
+				restarting := routing.Primary{Exists: true, Restarting: true}
 				settings := func(cfg *proxy.Config) {
 					cfg.Limits = proxy.Limits{HoldTime: c.holdTime}
 					cfg.Resume = resume.Always
@@ -187,7 +188,7 @@ func TestHold_ABystanderAtTheLastServerAwaitsItsRestart(t *testing.T) {
 		addServer("n1", 20*time.Second)
 		addServer("n2", 30*time.Second)
 		entry := w.Add("entry", nil, pooled)
-		w.SetPrimary(proxy.Primary{Exists: true, Restarting: true})
+		w.SetPrimary(routing.Primary{Exists: true, Restarting: true})
 
 		wait.Elapse(15 * time.Second)
 		gatetest.Visit(t, entry).Send(gatetest.RawRequest("POST", gatetest.ChatPath, "{}"))

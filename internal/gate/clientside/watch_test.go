@@ -19,6 +19,8 @@ import (
 	"github.com/hastate/hastate/internal/gate/attempts"
 	"github.com/hastate/hastate/internal/gate/buffer"
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
+	"github.com/hastate/hastate/internal/gate/serverside"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
@@ -68,9 +70,9 @@ func TestReplaced_WhileConnecting(t *testing.T) {
 					g.ServeHTTP(answer, r)
 				}()
 				<-begun
-				w.See("n3", proxy.Primary{Node: "n1", Epoch: 7, Exists: true, Silent: true})
+				w.See("n3", routing.Primary{Node: "n1", Epoch: 7, Exists: true, Silent: true})
 				w.AwaitRound(entry)
-				w.See("n3", proxy.Primary{Node: "n2", Epoch: 8, Exists: true})
+				w.See("n3", routing.Primary{Node: "n2", Epoch: 8, Exists: true})
 				w.Serve(n2, 8)
 				<-done
 				text := answer.Body.String()
@@ -86,21 +88,23 @@ type dialFunc = func(ctx context.Context, network, address string) (net.Conn, er
 
 // slow is a view of a cluster whose answer waits for a disk.
 type slow struct {
-	proxy.Cluster
+	routing.Cluster
 	gatetest.Parts
 	asked, disk chan struct{}
 }
 
-func (s *slow) Primary(string) proxy.Primary {
+func (s *slow) Primary(string) routing.Primary {
 	close(s.asked)
 	<-s.disk
-	return proxy.Primary{}
+	return routing.Primary{}
 }
 
 // The end of a lease does not wait for what the gate asks the state.
 func TestAbandon_HoldsNobodyUp(t *testing.T) {
 	view := &slow{asked: make(chan struct{}), disk: make(chan struct{})}
-	g, err := proxy.New(proxy.Config{Node: "n2", Cluster: view, Instances: []proxy.Instance{{Group: "g"}}})
+	g, err := proxy.New(
+		proxy.Config{Node: "n2", Live: routing.Live{Cluster: view}, Instances: []serverside.Instance{{Group: "g"}}},
+	)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -169,12 +173,12 @@ func replaced(t *testing.T, free int) {
 		return int64(entry.Shared.Attempts.Count(attempts.Server{Group: "default", Node: "n1"}).Leased)
 	}, 3))
 	// The others hear nothing of the hung node, and grant the group; it hears nothing of that.
-	w.See("n1", proxy.Primary{Node: "n1", Epoch: 7, Exists: true})
-	w.See("n3", proxy.Primary{Node: "n1", Epoch: 7, Exists: true, Silent: true})
+	w.See("n1", routing.Primary{Node: "n1", Epoch: 7, Exists: true})
+	w.See("n3", routing.Primary{Node: "n1", Epoch: 7, Exists: true, Silent: true})
 	w.AwaitRound(entry)
 	next.Hold(9, false)
-	w.See("n2", proxy.Primary{Node: "n2", Epoch: 9, Exists: true})
-	w.See("n3", proxy.Primary{Node: "n2", Epoch: 9, Exists: true})
+	w.See("n2", routing.Primary{Node: "n2", Epoch: 9, Exists: true})
+	w.See("n3", routing.Primary{Node: "n2", Epoch: 9, Exists: true})
 	if r := <-results["/begun"]; r.err == nil {
 		t.Errorf("a begun answer ends as if it were whole: %+v", r)
 	}
@@ -203,7 +207,7 @@ func TestReloads_KeepAQuietStream(t *testing.T) {
 			_, _, err := gatetest.TryAsk(t, entry, "POST", "/", "")
 			ended <- err
 		}()
-		see := func(seen proxy.Primary, duration time.Duration) {
+		see := func(seen routing.Primary, duration time.Duration) {
 			seen.Exists = true
 			w.See("n2", seen)
 			wait.Elapse(duration)
@@ -211,15 +215,15 @@ func TestReloads_KeepAQuietStream(t *testing.T) {
 
 		wait.Elapse(time.Second)
 		for epoch := uint64(7); epoch < 10; epoch++ {
-			see(proxy.Primary{Node: "n1", Holder: "n1", Epoch: epoch, Silent: true}, time.Second)
-			see(proxy.Primary{Epoch: epoch}, 2*time.Second)
+			see(routing.Primary{Node: "n1", Holder: "n1", Epoch: epoch, Silent: true}, time.Second)
+			see(routing.Primary{Epoch: epoch}, 2*time.Second)
 			if len(ended) > 0 {
 				t.Fatalf("the stream has ended after epoch %d: %v", epoch, <-ended)
 			}
 		}
 
 		// The watcher may see nothing of another node's epoch but its end.
-		see(proxy.Primary{Epoch: 10}, 2*time.Second)
+		see(routing.Primary{Epoch: 10}, 2*time.Second)
 		if len(ended) == 0 {
 			t.Error("the stream has outlived another node's epoch")
 		}
@@ -232,7 +236,7 @@ func TestSilentHost_Answers(t *testing.T) {
 		w := gatetest.NewWorld(t)
 		primary, entry := w.Add("n1", gatetest.Tell("n1", nil)), w.Add("n2", nil)
 		w.Serve(primary, 7)
-		w.See("n2", proxy.Primary{Node: "n1", Epoch: 7, Exists: true, Silent: true})
+		w.See("n2", routing.Primary{Node: "n1", Epoch: 7, Exists: true, Silent: true})
 		for range 2 {
 			_, text := gatetest.Ask(t, entry, "POST", "/", "x")
 			if text != "n1 epoch=7 group=default x" || entry.Held() > 0 {
@@ -254,7 +258,7 @@ func TestSilentHost_GetsNothing(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				l := gatetest.Listen(t)
 				w := gatetest.NewWorld(t)
-				w.SetPeers(map[string]proxy.Peer{"n1": {Address: l.Addr().String()}})
+				w.SetPeers(map[string]routing.Peer{"n1": {Address: l.Addr().String()}})
 				next, entry := w.Add("n2", gatetest.Tell("n2", nil)), w.Add("n3", nil)
 				accepted := make(chan net.Conn, 1)
 				go func() {
@@ -272,7 +276,7 @@ func TestSilentHost_GetsNothing(t *testing.T) {
 				} else {
 					l.Close()
 				}
-				w.See("n3", proxy.Primary{Node: "n1", Epoch: 7, Exists: true, Silent: true})
+				w.See("n3", routing.Primary{Node: "n1", Epoch: 7, Exists: true, Silent: true})
 				v := gatetest.Visit(t, entry)
 				v.Send(gatetest.RawRequest("POST", c.path, "x"))
 				gatetest.Until(t, func() error {
@@ -282,7 +286,7 @@ func TestSilentHost_GetsNothing(t *testing.T) {
 					return nil
 				})
 				next.Hold(8, false)
-				w.See("n3", proxy.Primary{Node: "n2", Epoch: 8, Exists: true})
+				w.See("n3", routing.Primary{Node: "n2", Epoch: 8, Exists: true})
 				v.Receives("POST", "n2 epoch=8 group=default x")
 			})
 		})

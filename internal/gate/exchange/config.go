@@ -106,12 +106,14 @@ const (
 	FallbackURL = "url"
 )
 
-// Fallback says where requests go while their group has no primary. See proxy.Fallback.
+// Fallback says who serves a route's stateless inference requests while the primary cannot. It
+// gives up the guarantee that one server serves at a time, and such a request may run twice.
 type Fallback struct {
-	// Targets are tried in order. Only the last one may be a URL.
+	// Targets are tried in order: FallbackStandby, FallbackLocal, and last the base URL of another
+	// server.
 	Targets []string
-	// Authorization returns the value of that header for the URL. It may be nil.
-	Authorization func() string
+	// Authorization returns the Authorization header for the URL. If it is nil, none is sent.
+	Authorization func() string `json:"-"`
 	// Model replaces the model name in requests to the URL, unless it is empty.
 	Model string
 }

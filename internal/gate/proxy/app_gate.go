@@ -92,7 +92,7 @@ func (a *AppGate) Follow(t *AppTable) error {
 	// The keys' options and the view change in place. Only new settings need a new Gate.
 	a.policies.SetOptions(t.KeyOptions)
 	previous := a.table.Swap(t)
-	a.view.Follow(t.internal(), t.Quorum)
+	a.view.Follow(&t.Table, t.Quorum)
 	stopped := a.ctx.Err() != nil
 	if stopped {
 		return nil

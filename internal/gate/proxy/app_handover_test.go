@@ -55,12 +55,12 @@ func TestAppGate_RoutesWaitingRequestsAgain(t *testing.T) {
 						Node:     n.ID,
 						Quorum:   true,
 						Settings: proxy.Settings{Routes: routes, Limits: proxy.Limits{HoldTime: time.Hour}},
-						RoutingTable: proxy.RoutingTable{
-							Groups: map[string]proxy.GroupRouting{
-								"old": {Primary: proxy.Primary{Exists: true}},
-								"new": {Primary: proxy.Primary{Exists: true, Node: n.ID, Epoch: 1}},
+						Table: routing.Table{
+							Groups: map[string]routing.Group{
+								"old": {Primary: routing.Primary{Exists: true}},
+								"new": {Primary: routing.Primary{Exists: true, Node: n.ID, Epoch: 1}},
 							},
-							Peers: map[string]proxy.Peer{n.ID: {Address: n.Address, Pass: n.Gate.Pass()}},
+							Peers: map[string]routing.Peer{n.ID: {Address: n.Address, Pass: n.Gate.Pass()}},
 						},
 					}).WithPasses("laptop", time.Now().Add(time.Hour))
 				}
@@ -148,7 +148,7 @@ func gauge(t *testing.T, g *proxy.Gate, name string) int64 {
 func TestAppTable_ARenewedPassKeepsTheConnections(t *testing.T) {
 	connectionPool := func(secret string, life time.Duration) string {
 		var table proxy.AppTable
-		table.Peers = map[string]proxy.Peer{"n1": {Address: "host:1", Pass: secret}}
+		table.Peers = map[string]routing.Peer{"n1": {Address: "host:1", Pass: secret}}
 		peer := table.WithPasses("laptop", time.Now().Add(life)).Peers["n1"]
 		return upstream.PoolName(routing.Peer(peer), "n1")
 	}
@@ -165,7 +165,7 @@ func TestAppTable_HasAHoldTimeOnlyIfTheUserHasSetOne(t *testing.T) {
 	for _, holdTime := range []time.Duration{0, 30 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
 			n := gatetest.NewWorld(t).Add("n1", nil, func(c *proxy.Config) { c.Limits.HoldTime = holdTime })
-			table := proxy.NewReloader(n.Gate).AppTable(nil, nil)
+			table := n.Gate.AppTable(nil, nil)
 			if got := table.Settings.Limits.HoldTime; got != holdTime {
 				t.Errorf("the hold time is %v, want %v", got, holdTime)
 			}

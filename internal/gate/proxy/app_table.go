@@ -9,6 +9,7 @@ import (
 
 	"github.com/hastate/hastate/internal/gate/clientlimit"
 	"github.com/hastate/hastate/internal/gate/protocol"
+	"github.com/hastate/hastate/internal/gate/routing"
 )
 
 // memberURL stands for a fallback URL. An application gate sends such requests through a member,
@@ -18,7 +19,7 @@ const memberURL = "https://member"
 // AppTable is what a member tells an application gate. Processes of different releases exchange it
 // as JSON.
 type AppTable struct {
-	RoutingTable
+	routing.Table
 	// Settings have no keys, key hashes or fallback URLs.
 	Settings Settings
 	// KeyOptions has the options of each name of an API key that has some, as in the key file. It is
@@ -36,19 +37,19 @@ type AppTable struct {
 
 // AppTable returns this gate's routes. peers must include this gate. The result has their secrets:
 // see WithPasses.
-func (r *Reloader) AppTable(groups []string, peers map[string]Peer) *AppTable {
-	cfg := &r.gate.cfg
+func (g *Gate) AppTable(groups []string, peers map[string]routing.Peer) *AppTable {
+	cfg := &g.cfg
 	settings := cfg.forApp()
-	if !r.gate.shared.Limits.HoldTimeIsSet {
+	if !g.shared.Limits.HoldTimeIsSet {
 		settings.Limits.HoldTime = 0 // the application gate must see that it is the default too
 	}
 	return &AppTable{
-		RoutingTable: *r.gate.table(groups, peers, cfg.Node),
-		Settings:     settings,
-		KeyOptions:   cfg.APIKeys.options(),
-		Node:         cfg.Node,
-		HasServer:    len(cfg.Instances) > 0,
-		Quorum:       r.gate.shared.Cluster.Quorum(),
+		Table:      *g.shared.Cluster.Table(groups, peers, cfg.Node, cfg.Node),
+		Settings:   settings,
+		KeyOptions: cfg.APIKeys.options(),
+		Node:       cfg.Node,
+		HasServer:  len(cfg.Instances) > 0,
+		Quorum:     g.shared.Cluster.Quorum(),
 	}
 }
 
@@ -75,7 +76,7 @@ func (s *Settings) forApp() Settings {
 		Warm:              s.Warm,
 		Balance:           s.Balance,
 		StoreResponses:    s.StoreResponses,
-		Fallback:          s.Fallback.forApp(),
+		Fallback:          fallbackForApp(s.Fallback),
 		Protect:           s.Protect,
 		AllowPaths:        s.AllowPaths,
 		DenyPaths:         s.DenyPaths,
@@ -96,15 +97,15 @@ func (s *Settings) forApp() Settings {
 		out.Clients = s.Clients.forApp(hasKeys)
 	}
 	for i, route := range s.Routes {
-		out.Routes[i].Fallback = route.Fallback.forApp()
+		out.Routes[i].Fallback = fallbackForApp(route.Fallback)
 		out.Routes[i].Clients = route.Clients.forApp(hasKeys)
 	}
 	return out
 }
 
-// forApp returns the fallback of a gate that has no server and no secrets, or nil if no target is
-// left. f may be nil.
-func (f *Fallback) forApp() *Fallback {
+// fallbackForApp returns the fallback of a gate that has no server and no secrets, or nil if no
+// target is left. f may be nil.
+func fallbackForApp(f *Fallback) *Fallback {
 	if f == nil {
 		return nil
 	}

@@ -17,6 +17,8 @@ import (
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/gate/exchange"
+	"github.com/hastate/hastate/internal/gate/routing"
+	"github.com/hastate/hastate/internal/gate/serverside"
 	"github.com/hastate/hastate/internal/gate/traffic"
 	"github.com/hastate/hastate/internal/gate/vip"
 )
@@ -149,20 +151,8 @@ const (
 	FallbackLocal = exchange.FallbackLocal
 )
 
-// Fallback says who serves a route's stateless inference requests while the primary cannot. It
-// gives up the guarantee that one server serves at a time, and such a request may run twice.
-type Fallback struct {
-	// Targets are tried in order: FallbackStandby, FallbackLocal, and last the base URL of another
-	// server.
-	Targets []string
-	// Authorization returns the Authorization header for the URL. If it is nil, none is sent.
-	Authorization func() string `json:"-"`
-	// Model replaces the model name in requests to the URL, unless it is empty.
-	Model string
-}
-
-// URL returns the URL among the targets, or "" if there is none.
-func (f *Fallback) URL() string { return (*exchange.Fallback)(f).URL() }
+// Fallback says who serves a route's stateless inference requests while the primary cannot.
+type Fallback = exchange.Fallback
 
 // ClientLimits bound what each client may do on a route. Each gate counts for itself. Zero fields
 // set no limit, but a client always gets only a fair share of Limits.Held. Routes that point to the
@@ -213,7 +203,7 @@ type Limits struct {
 	// balanced group.
 	Held int
 	// HoldTime is how long a request may wait for a primary. In the queue of a balanced group, it
-	// waits without a time limit. If it is zero, the default is extended while Primary.Restarting is set.
+	// waits without a time limit. If it is zero, the default is extended while a node restarts the server.
 	HoldTime time.Duration
 	// KeptBytes is the memory for all buffered requests and output, with their copies.
 	KeptBytes int64
@@ -293,33 +283,15 @@ type Config struct {
 	Client *client.Client
 	// Node is the ID of this node.
 	Node string
-	// Cluster is what this node knows about the others.
-	Cluster Cluster
+	// Live is what this node knows about the others.
+	routing.Live
 	// Instances are the local model servers, at most one per group.
-	Instances []Instance
+	Instances []serverside.Instance
 	// SpoolDir takes the temporary files of uploads if neither $TMPDIR nor /var/tmp can. It may be
 	// empty.
 	SpoolDir string
 	// Logger may be nil.
 	Logger *slog.Logger
-	// Candidates returns the ready standbys of a group that could replace its primary and have the
-	// same model, best first. It must not block. If it is nil, Cluster.Standbys is used.
-	Candidates func(group string) []string
-	// Members returns the nodes over which a group is balanced, in priority order, whether they
-	// respond or not. It must not block. If it is nil, they are the primary and Candidates.
-	Members func(group string) []string
-	// Quorum reports whether this node is in contact with a quorum. It must not block. If it is
-	// nil, FallbackLocal is never used.
-	Quorum func() bool
-	// Inference reports whether a group's instances are inference servers, which makes resume.Auto
-	// its default. It must not block, and may be nil.
-	Inference func(group string) bool
-	// Kind returns the Instance.Kind that all instances of a group share, or "". It must not block,
-	// and may be nil.
-	Kind func(group string) string
-	// Model identifies the model version of a node's instance. A response continues only on the
-	// same one. It must not block. If it is nil, all instances count as equal.
-	Model func(group, node string) string
 	// ClusterID returns a value that all gates share and their clients do not know, or "" until
 	// there is one. With APIKeys, it signs the IDs of responses that a model server stores. If it
 	// is nil, such an ID is valid only at the gate that returned it.

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
 )
 
@@ -44,7 +45,7 @@ func atStandby(t *testing.T, before func(net.Conn)) (entry *gatetest.Node, stand
 	l := gatetest.Listen(t)
 	defer l.Close()
 	w := gatetest.NewWorld(t)
-	w.SetPeers(map[string]proxy.Peer{"n1": {Address: l.Addr().String()}})
+	w.SetPeers(map[string]routing.Peer{"n1": {Address: l.Addr().String()}})
 	w.SetStandbys("n1")
 	entry = w.Add("n2", nil, func(c *proxy.Config) { c.Routes = []proxy.Route{{Standbys: true}} })
 	v := gatetest.Visit(t, entry)

@@ -42,12 +42,12 @@
 //
 // # Layout
 //
-// This package has the API, the checks that each role must pass, and the assembly. Below it,
-// internal/clientside works for clients, internal/serverside stands before the local servers, and
-// internal/protocol is what gates say to each other. Start reading at Gate.ServeHTTP.
+// This package has the settings, the checks that each role must pass, and the assembly. Package
+// clientside works for clients, package serverside stands before the local servers, and package
+// protocol is what gates say to each other. Start reading at Gate.ServeHTTP.
 //
 //   - gate.go, config.go, validate.go: the Gate and its settings
-//   - cluster.go, instance.go, reload.go: what the node provides, and what it calls
+//   - instance.go, reload.go: what the node calls
 //   - serve.go, request.go, endpoints.go: the path of a request, and calls between gates
 //   - checks.go: the table of all checks, and those of the request line
 //   - api_keys.go, admission.go, inspect.go: authentication, limits, and what a body says
@@ -59,7 +59,7 @@
 //   - ending.go, metrics.go, tokens.go: outcomes, metrics and the access log
 //   - app_*.go: the AppGate, and a member's checks of its requests
 //
-// Package internal/gatetest is the rig for the tests of this package and of both halves. It runs
+// Package gatetest is the rig for the tests of this package and of both halves. It runs
 // whole gates with fake model servers, in fake time or on real sockets.
 //
 // # Concurrency
@@ -68,10 +68,4 @@
 // HTTP handler, so its state needs no lock, except what timers, events and the upload share with
 // that goroutine. Gate.Run starts the background tasks, and a loop that has both halves check their
 // attempts. The node reports changes of a lease from its own goroutines: see Gate.RoleChanged.
-//
-// # API
-//
-// Settings and its parts are a supported API for programs that embed a node, as part of
-// node.Config. The other exported names connect the gate to package node, and are not meant for
-// other programs.
 package proxy

@@ -10,7 +10,7 @@ import (
 	"github.com/hastate/hastate/internal/gate/protocol"
 )
 
-// The names in this file are for the tests in package gate_test.
+// The names in this file are for the tests in package proxy_test.
 
 const (
 	OwnAPI          = ownAPI

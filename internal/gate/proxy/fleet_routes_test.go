@@ -18,6 +18,7 @@ import (
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/gate/protocol"
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
@@ -167,20 +168,20 @@ func (f *fleet) handler(node string, server fleetServer) http.HandlerFunc {
 
 // follow gives the application gate a table in which some groups have no server.
 func (f *fleet) follow(down ...string) {
-	table := proxy.NewReloader(f.nodes[0].Gate).AppTable(nil, nil)
+	table := f.nodes[0].Gate.AppTable(nil, nil)
 	table.Quorum = true
-	table.Groups = map[string]proxy.GroupRouting{}
+	table.Groups = map[string]routing.Group{}
 	for _, group := range fleetGroups {
-		routing := proxy.GroupRouting{Primary: proxy.Primary{Exists: true}, Kind: f.kind}
+		routes := routing.Group{Primary: routing.Primary{Exists: true}, Kind: f.kind}
 		if !slices.Contains(down, group) {
-			routing.Primary = proxy.Primary{Exists: true, Node: "n1", Epoch: 7}
-			routing.Members = []string{"n1", "n2"}
+			routes.Primary = routing.Primary{Exists: true, Node: "n1", Epoch: 7}
+			routes.Members = []string{"n1", "n2"}
 		}
-		table.Groups[group] = routing
+		table.Groups[group] = routes
 	}
-	table.Peers = map[string]proxy.Peer{}
+	table.Peers = map[string]routing.Peer{}
 	for _, node := range f.nodes {
-		table.Peers[node.ID] = proxy.Peer{Address: node.Address, Pass: node.Gate.Pass()}
+		table.Peers[node.ID] = routing.Peer{Address: node.Address, Pass: node.Gate.Pass()}
 	}
 	if err := f.app.Follow(table.WithPasses("laptop", time.Now().Add(time.Hour))); err != nil {
 		f.t.Fatal(err)

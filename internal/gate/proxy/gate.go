@@ -78,16 +78,7 @@ func New(cfg Config) (*Gate, error) {
 		return nil, fmt.Errorf("%w: %w", hastate.ErrInvalid, err)
 	}
 
-	view := &routing.View{Live: routing.Live{
-		Cluster:    liveCluster{cfg.Cluster},
-		Candidates: cfg.Candidates,
-		Members:    cfg.Members,
-		Quorum:     cfg.Quorum,
-		Inference:  cfg.Inference,
-		Kind:       cfg.Kind,
-		Model:      cfg.Model,
-	}}
-	g, err := assemble(cfg, view)
+	g, err := assemble(cfg, &routing.View{Live: cfg.Live})
 	if err != nil {
 		return nil, err
 	}
@@ -130,7 +121,7 @@ func assemble(cfg Config, view *routing.View) (*Gate, error) {
 	g.responses = store
 
 	// Build the halves, and then the metrics and the status that read them.
-	g.server = serverside.New(g.shared, internalInstances(cfg.Instances), warmingLimits(&cfg), g.overloaded)
+	g.server = serverside.New(g.shared, cfg.Instances, warmingLimits(&cfg), g.overloaded)
 	g.client = clientside.New(g.shared, g.server, cfg.app.members)
 	g.admission = newAdmission(&g.cfg.Settings)
 	g.own = newOwnPaths(&g.cfg.Settings)
@@ -302,11 +293,8 @@ func (g *Gate) ReachesRemotePrimary(ctx context.Context) bool {
 	return err == nil && !local
 }
 
-// Problems returns what an operator should fix about this gate, one line each. g may be nil.
-func (g *Gate) Problems() []string { return problem.Lines(g.ProblemDetails()) }
-
-// ProblemDetails is Problems with their codes, for the gate's node.
-func (g *Gate) ProblemDetails() []problem.Problem {
+// Problems returns what an operator should fix about this gate. g may be nil.
+func (g *Gate) Problems() []problem.Problem {
 	if g == nil {
 		return nil
 	}

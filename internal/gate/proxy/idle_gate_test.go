@@ -2,21 +2,25 @@
 
 package proxy
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/hastate/hastate/internal/gate/routing"
+)
 
 // emptyCluster has no nodes.
 type emptyCluster struct{}
 
-func (emptyCluster) Primary(string) Primary { return Primary{Exists: true} }
+func (emptyCluster) Primary(string) routing.Primary { return routing.Primary{Exists: true} }
 
 func (emptyCluster) Standbys(string) []string { return nil }
 
-func (emptyCluster) Peer(string) (Peer, bool) { return Peer{}, false }
+func (emptyCluster) Peer(string) (routing.Peer, bool) { return routing.Peer{}, false }
 
 func (emptyCluster) Changed() <-chan struct{} { return nil }
 
 // newIdleGate returns a gate that does not run. Package gatetest has running ones, but it imports
-// this package, so only package gate_test can use it.
+// this package, so only package proxy_test can use it.
 func newIdleGate(t *testing.T, cfg Config) *Gate {
 	t.Helper()
 	cfg.Node = "n1"

@@ -40,7 +40,7 @@ func TestOutdatedGate_LeavesAnUnknownKeyToOthers(t *testing.T) {
 
 func TestOpenJobs_LastWhileClientsAsk(t *testing.T) {
 	eachEntry(t, tellGroup, func(f *fleet) {
-		primary := proxy.NewReloader(f.nodes[0].Gate)
+		primary := f.nodes[0].Gate
 		for _, step := range []struct {
 			request, body string
 			open          bool

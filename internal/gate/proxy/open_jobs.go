@@ -35,7 +35,7 @@ func (c *checker) noteJob() *protocol.Failure {
 
 // HasOpenJobs reports whether a client has recently created a job of a group through this gate, or
 // has asked about one.
-func (r *Reloader) HasOpenJobs(group string) bool {
-	last, ok := r.gate.lastJob.Load(group)
+func (g *Gate) HasOpenJobs(group string) bool {
+	last, ok := g.lastJob.Load(group)
 	return ok && time.Since(last.(time.Time)) < jobPatience
 }

@@ -10,52 +10,47 @@ import (
 
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/gate/protocol"
+	"github.com/hastate/hastate/internal/gate/routing"
 )
 
-const (
-	// reloadLastCall replaces downstream.LastCall in a reload, where a long wait delays nothing.
-	reloadLastCall = 10 * time.Second
-)
+// In a reload, a gate outlives its node. It finishes its requests while another process takes over.
 
-// Reloader lets a gate outlive its node, to finish its requests while another process takes over.
-type Reloader struct{ gate *Gate }
-
-// NewReloader returns the Reloader of a gate.
-func NewReloader(g *Gate) *Reloader { return &Reloader{gate: g} }
+// reloadLastCall replaces downstream.LastCall in a reload, where a long wait delays nothing.
+const reloadLastCall = 10 * time.Second
 
 // Table returns the routes for a retiring gate of this node. peers must include this gate, unless
 // it is the one that retires.
-func (r *Reloader) Table(groups []string, peers map[string]Peer) *RoutingTable {
-	return r.gate.table(groups, peers, r.gate.cfg.Node+protocol.SuccessorSuffix)
+func (g *Gate) Table(groups []string, peers map[string]routing.Peer) *routing.Table {
+	return g.shared.Cluster.Table(groups, peers, g.cfg.Node, g.cfg.Node+protocol.SuccessorSuffix)
 }
 
 // Follow makes the gate route by t. It never again uses its node, or sends requests to the local
 // instances.
-func (r *Reloader) Follow(t *RoutingTable) {
-	const quorum = true // a RoutingTable does not say
-	r.gate.shared.Stopping.Store(true)
-	r.gate.shared.Cluster.Follow(t.internal(), quorum)
+func (g *Gate) Follow(t *routing.Table) {
+	const quorum = true // a routing.Table does not say
+	g.shared.Stopping.Store(true)
+	g.shared.Cluster.Follow(t, quorum)
 }
 
 // Retiring reports whether Follow was called.
-func (r *Reloader) Retiring() bool { return r.gate.shared.Cluster.Following() }
+func (g *Gate) Retiring() bool { return g.shared.Cluster.Following() }
 
 // Quiesce keeps new requests from the local instances, and waits for the running ones to finish or
 // move. If a handover would still cut some, it returns the instances to service and fails, unless
 // force is set. Some requests that are not streamed keep running through the handover.
-func (r *Reloader) Quiesce(ctx context.Context, timeout func(group string) time.Duration, force bool) error {
-	stuck, restore := r.gate.server.Quiesce(ctx, timeout)
+func (g *Gate) Quiesce(ctx context.Context, timeout func(group string) time.Duration, force bool) error {
+	stuck, restore := g.server.Quiesce(ctx, timeout)
 	if force || stuck == 0 {
-		r.gate.server.KeepUnstreamed()
+		g.server.KeepUnstreamed()
 		return nil
 	}
 	restore()
 	return fmt.Errorf("running requests (%d) did not finish or move to another server within the drain timeout", stuck)
 }
 
-// Retire is Gate.Shutdown after Follow. Meanwhile it polls routes, which may return nil, so that
+// Retire is Shutdown after Follow. Meanwhile it polls routes, which may return nil, so that
 // the remaining requests follow changes in the cluster.
-func (r *Reloader) Retire(ctx context.Context, routes func() *RoutingTable) error {
+func (g *Gate) Retire(ctx context.Context, routes func() *routing.Table) error {
 	var polls sync.WaitGroup
 	defer polls.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -64,11 +59,11 @@ func (r *Reloader) Retire(ctx context.Context, routes func() *RoutingTable) erro
 	polls.Go(func() {
 		clock.EveryAligned(ctx, protocol.MovePoll, func() {
 			if table := routes(); table != nil {
-				r.Follow(table)
+				g.Follow(table)
 			}
 		})
 	})
 
-	r.gate.cfg.lastCall = reloadLastCall
-	return r.gate.Shutdown(ctx)
+	g.cfg.lastCall = reloadLastCall
+	return g.Shutdown(ctx)
 }

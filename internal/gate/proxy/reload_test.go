@@ -17,6 +17,8 @@ import (
 
 	"github.com/hastate/hastate/internal/gate/protocol"
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
+	"github.com/hastate/hastate/internal/gate/serverside"
 	"github.com/hastate/hastate/internal/reload"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
 	"github.com/hastate/hastate/internal/testutil/wait"
@@ -28,13 +30,13 @@ func addReloadable(
 	id string,
 	handler http.Handler,
 	change ...func(*proxy.Config),
-) (*gatetest.Node, *proxy.Reloader) {
+) (*gatetest.Node, *proxy.Gate) {
 	n := w.Add(id, handler, append([]func(*proxy.Config){gatetest.InferenceGroup, func(c *proxy.Config) {
 		c.Candidates, c.Members = c.Cluster.Standbys, c.Cluster.Standbys
 		c.Quorum, c.Model = func() bool { return true }, func(_, _ string) string { return "v1" }
 		c.Instances[0].AwaitLease = func(context.Context, uint64) bool { return false }
 	}}, change...)...)
-	return n, proxy.NewReloader(n.Gate)
+	return n, n.Gate
 }
 
 func shortDrain(string) time.Duration { return 50 * time.Millisecond }
@@ -146,8 +148,8 @@ func TestQuiesce_TheOnlyServerDoesNotWaitForWhatItKeeps(t *testing.T) {
 					cfg.Members = func(string) []string { return c.members }
 					cfg.Instances[0].Kind = c.kind
 					cfg.Instances[0].SurvivesDemotion = true
-					cfg.Instances[0].Status = func() proxy.InstanceStatus {
-						return proxy.InstanceStatus{Model: "v1", Steps: 7, Running: 1}
+					cfg.Instances[0].Status = func() serverside.InstanceStatus {
+						return serverside.InstanceStatus{Model: "v1", Steps: 7, Running: 1}
 					}
 				})
 				w.Serve(n, 7)
@@ -222,10 +224,10 @@ func TestRetire_AHeldRequestReachesTheServerThroughTheSuccessor(t *testing.T) {
 
 		next, successor := addReloadable(w, "n1", gatetest.Tell("n1", nil))
 		w.Serve(next, 9)
-		table := successor.Table([]string{"default"}, map[string]proxy.Peer{
+		table := successor.Table([]string{"default"}, map[string]routing.Peer{
 			"n1": {Address: next.Address, Pass: next.Gate.Pass()},
 		})
-		if err := retiring.Retire(t.Context(), func() *proxy.RoutingTable { return table }); err != nil {
+		if err := retiring.Retire(t.Context(), func() *routing.Table { return table }); err != nil {
 			t.Error(err)
 		}
 		client.Receives("POST", "n1 epoch=9 group=default x")
@@ -241,8 +243,8 @@ func TestRetire_StreamsLeaveADrainingPrimary(t *testing.T) {
 		entry, retiring := addReloadable(w, "n3", gatetest.Echo)
 		w.SetStandbys("n2")
 		w.Serve(primary, 7)
-		follow := func(p proxy.Primary) {
-			table := retiring.Table([]string{"default"}, map[string]proxy.Peer{
+		follow := func(p routing.Primary) {
+			table := retiring.Table([]string{"default"}, map[string]routing.Peer{
 				"n1": {Address: primary.Address, Pass: primary.Gate.Pass()},
 				"n2": {Address: standby.Address, Pass: standby.Gate.Pass()},
 			})
@@ -267,14 +269,14 @@ func TestRetire_StreamsLeaveADrainingPrimary(t *testing.T) {
 						1,
 					),
 				)
-				follow(proxy.Primary{Node: "n1", Epoch: 7, Exists: true})
+				follow(routing.Primary{Node: "n1", Epoch: 7, Exists: true})
 				w.Hang("n3")
 				err := quiescing.Quiesce(t.Context(), func(string) time.Duration { return gatetest.Patience }, false)
 				if err != nil {
 					t.Error(err)
 				}
 				w.Serve(standby, 9)
-				follow(proxy.Primary{Node: "n2", Epoch: 9, Exists: true})
+				follow(routing.Primary{Node: "n2", Epoch: 9, Exists: true})
 			},
 		)
 		if err != nil || !strings.HasSuffix(got, "data: [DONE]\n\n") {
@@ -289,9 +291,9 @@ func TestRoutingTable_SurvivesJSON(t *testing.T) {
 		n, r := addReloadable(w, "n1", gatetest.Echo)
 		w.SetStandbys("n2")
 		w.Serve(n, 7)
-		peer := proxy.Peer{Address: "host:1", Pass: "pass", Certificate: "\xff\x00\x80"}
-		encoded, err := json.Marshal(r.Table([]string{"default"}, map[string]proxy.Peer{"n2": peer}))
-		table := new(proxy.RoutingTable)
+		peer := routing.Peer{Address: "host:1", Pass: "pass", Certificate: "\xff\x00\x80"}
+		encoded, err := json.Marshal(r.Table([]string{"default"}, map[string]routing.Peer{"n2": peer}))
+		table := new(routing.Table)
 		if err != nil || json.Unmarshal(encoded, table) != nil {
 			t.Fatalf("%v: %s", err, encoded)
 		}
@@ -300,7 +302,7 @@ func TestRoutingTable_SurvivesJSON(t *testing.T) {
 		cfg := n.Shared.Cluster
 		known, _ := cfg.Peer("n2")
 		got := []any{
-			proxy.Peer(known), cfg.Primary("default").Node, cfg.Standbys("default"), cfg.Members("default"),
+			routing.Peer(known), cfg.Primary("default").Node, cfg.Standbys("default"), cfg.Members("default"),
 			cfg.Model("default", "n2"), cfg.Inference("default"),
 		}
 		want := []any{peer, "n1" + proxy.SuccessorSuffix, []string{"n2"}, []string{"n2"}, "v1", true}

@@ -134,7 +134,7 @@ func (r Route) policy() exchange.Policy {
 		Group:    r.Group,
 		Balance:  string(r.Balance),
 		Resume:   r.Resume,
-		Fallback: (*exchange.Fallback)(r.Fallback),
+		Fallback: r.Fallback,
 		Standbys: r.Standbys,
 		Warm:     r.Warm,
 		Protect:  r.Protect,

@@ -10,6 +10,8 @@ import (
 
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/gate/protocol"
+	"github.com/hastate/hastate/internal/gate/routing"
+	"github.com/hastate/hastate/internal/gate/serverside"
 )
 
 func TestRoute(t *testing.T) {
@@ -49,34 +51,34 @@ func TestRoute(t *testing.T) {
 
 // A gate beside one instance is for its group, unless somebody says otherwise.
 func TestGate_Groups(t *testing.T) {
-	chat, embed := Instance{Group: "chat"}, Instance{Group: "embed"}
+	chat, embed := serverside.Instance{Group: "chat"}, serverside.Instance{Group: "embed"}
 	for _, c := range []struct {
 		name   string
 		group  string
-		beside []Instance
+		beside []serverside.Instance
 		routes []Route
 		want   string
 	}{
 		{name: "alone", want: "default"},
-		{name: "beside one", beside: []Instance{chat}, want: "chat"},
-		{name: "beside two", beside: []Instance{chat, embed}, want: "default"},
-		{name: "told", group: "images", beside: []Instance{chat}, want: "images"},
+		{name: "beside one", beside: []serverside.Instance{chat}, want: "chat"},
+		{name: "beside two", beside: []serverside.Instance{chat, embed}, want: "default"},
+		{name: "told", group: "images", beside: []serverside.Instance{chat}, want: "images"},
 		{
 			name:   "routes",
-			beside: []Instance{chat},
+			beside: []serverside.Instance{chat},
 			routes: []Route{{Path: "/e", Group: "embed"}, {Path: "/c"}, {Path: "/f", Group: "embed"}},
 			want:   "chat embed",
 		},
 		{
 			name:   "a route for all",
-			beside: []Instance{chat},
+			beside: []serverside.Instance{chat},
 			routes: []Route{{Path: "/", Group: "embed"}, {Group: "never"}},
 			want:   "embed",
 		},
 	} {
 		g, err := New(Config{
 			Node:      "n1",
-			Cluster:   emptyCluster{},
+			Live:      routing.Live{Cluster: emptyCluster{}},
 			Instances: c.beside,
 			Settings:  Settings{Group: c.group, Routes: c.routes},
 		})

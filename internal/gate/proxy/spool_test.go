@@ -19,6 +19,8 @@ import (
 
 	"github.com/hastate/hastate/internal/gate/balance"
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
+	"github.com/hastate/hastate/internal/gate/serverside"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
@@ -76,7 +78,7 @@ func newUploadRig(t *testing.T) *uploadRig {
 	settings := func(c *proxy.Config) {
 		c.Balance = ""
 		// Only a server that has worked before can count as stalled.
-		c.Instances[0].Status = func() proxy.InstanceStatus { return proxy.InstanceStatus{Steps: 7} }
+		c.Instances[0].Status = func() serverside.InstanceStatus { return serverside.InstanceStatus{Steps: 7} }
 		c.Limits = proxy.Limits{KeptBody: keptBody, SpoolBody: spoolBody}
 		c.Routes = []proxy.Route{
 			{Model: "chat", Group: "chat"},
@@ -87,15 +89,15 @@ func newUploadRig(t *testing.T) *uploadRig {
 	}
 	rig.nodes = gatetest.NewPool(t, proxy.BalanceSpread, rig.serve, settings)
 
-	peers := map[string]proxy.Peer{}
+	peers := map[string]routing.Peer{}
 	for _, n := range rig.nodes {
-		peers[n.ID] = proxy.Peer{Address: n.Address, Pass: n.Gate.Pass()}
+		peers[n.ID] = routing.Peer{Address: n.Address, Pass: n.Gate.Pass()}
 		n.Gate.SetFreeDisk(func() int64 {
 			rig.memberFiles.Add(1)
 			return 1 << 40
 		})
 	}
-	table := proxy.NewReloader(rig.nodes[0].Gate).AppTable([]string{"default"}, peers)
+	table := rig.nodes[0].Gate.AppTable([]string{"default"}, peers)
 	rig.app, rig.address = runAppGate(t)
 	if err := rig.app.Follow(table.WithPasses("laptop", time.Now().Add(time.Hour))); err != nil {
 		t.Fatal(err)

@@ -169,7 +169,7 @@ func (s *Settings) validateRouteOptions(route Route, name string) []error {
 		errs = append(errs, fmt.Errorf("gate: %s: %w", name, err))
 	}
 	if route.Fallback != nil {
-		if err := route.Fallback.validate(); err != nil {
+		if err := validateFallback(route.Fallback); err != nil {
 			errs = append(errs, fmt.Errorf("gate: fallback of %s: %w", name, err))
 		}
 	}
@@ -225,8 +225,8 @@ func (s *Settings) validateResponses() error {
 	return nil
 }
 
-// validate checks a fallback's targets, and that its other fields have a URL to apply to.
-func (f *Fallback) validate() error {
+// validateFallback checks a fallback's targets, and that its other fields have a URL to apply to.
+func validateFallback(f *Fallback) error {
 	for i, target := range f.Targets {
 		isURL := strings.Contains(target, "://")
 		switch {

@@ -16,11 +16,16 @@ import (
 	"github.com/hastate/hastate/internal/engine/kinds"
 )
 
-// Cluster is proxy.Cluster, which describes the methods.
+// Cluster is what a node knows about the others. Each request calls it, so it must not block.
 type Cluster interface {
+	// Primary returns a group's primary. Its Node is empty while none is known.
 	Primary(group string) Primary
+	// Standbys are the nodes whose instances are ready and are not the primary.
 	Standbys(group string) []string
+	// Peer says how to reach a node's gate, or returns false if none is known.
+	// Of this node, only the address is used, to tell which servers share its host.
 	Peer(node string) (Peer, bool)
+	// Changed is closed at the next change of any result above. Call it before the others.
 	Changed() <-chan struct{}
 }
 
@@ -76,33 +81,47 @@ type Peer struct {
 	Process string `json:",omitempty"`
 }
 
-// Table is proxy.RoutingTable.
+// Table is a copy of what a gate knows about the cluster. Processes of different releases exchange
+// it as JSON.
 type Table struct {
 	Groups map[string]Group
 	// Peers have their Certificate in hex, because JSON strings cannot hold raw bytes.
 	Peers map[string]Peer
 }
 
-// Group is the part of a Table for one group.
+// Group is the part of a Table for one group: what the methods of a View return for it.
 type Group struct {
 	Primary    Primary
 	Standbys   []string
 	Candidates []string
 	Members    []string
-	Models     map[string]string
-	Inference  bool
-	Kind       string `json:",omitempty"`
+	// Models has the model version of each node.
+	Models    map[string]string
+	Inference bool
+	Kind      string `json:",omitempty"`
 }
 
-// Live is a node's own knowledge. The functions are those of proxy.Config, and may be nil.
+// Live is a node's own knowledge. Only Cluster is required.
 type Live struct {
-	Cluster    Cluster
+	Cluster Cluster
+	// Candidates returns the ready standbys of a group that could replace its primary and have the
+	// same model, best first. It must not block. If it is nil, Cluster.Standbys is used.
 	Candidates func(group string) []string
-	Members    func(group string) []string
-	Quorum     func() bool
-	Inference  func(group string) bool
-	Kind       func(group string) string
-	Model      func(group, node string) string
+	// Members returns the nodes over which a group is balanced, in priority order, whether they
+	// respond or not. It must not block. If it is nil, they are the primary and Candidates.
+	Members func(group string) []string
+	// Quorum reports whether this node is in contact with a quorum. It must not block. If it is
+	// nil, a quorum is assumed.
+	Quorum func() bool
+	// Inference reports whether a group's instances are inference servers, which makes resume.Auto
+	// its default. It must not block, and may be nil.
+	Inference func(group string) bool
+	// Kind returns the name of the preset that all instances of a group share, or "". It must not block,
+	// and may be nil.
+	Kind func(group string) string
+	// Model identifies the model version of a node's instance. A response continues only on the
+	// same one. It must not block. If it is nil, all instances count as equal.
+	Model func(group, node string) string
 }
 
 // View reads a node's own knowledge until Follow gives it a table. No method blocks.

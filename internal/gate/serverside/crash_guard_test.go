@@ -16,6 +16,7 @@ import (
 
 	"github.com/hastate/hastate/internal/gate/balance"
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/serverside"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
@@ -150,8 +151,8 @@ func TestCrashGuard_SuspectsStartOneAtATime(t *testing.T) {
 				})
 				w := gatetest.NewWorld(t)
 				node := w.Add("n1", server, gatetest.InferenceGroup, func(c *proxy.Config) {
-					c.Instances[0].Status = func() proxy.InstanceStatus {
-						return proxy.InstanceStatus{Steps: 7, Queued: int(queue.Load())}
+					c.Instances[0].Status = func() serverside.InstanceStatus {
+						return serverside.InstanceStatus{Steps: 7, Queued: int(queue.Load())}
 					}
 				})
 				w.Serve(node, 7)

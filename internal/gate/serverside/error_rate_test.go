@@ -23,12 +23,13 @@ import (
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/serverside"
 	"github.com/hastate/hastate/internal/gate/traffic"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
 )
 
 // awaitTally waits until the gate beside the primary has counted so much since an index.
-func awaitTally(t *testing.T, n *gatetest.Node, since uint64, want proxy.Tally) {
+func awaitTally(t *testing.T, n *gatetest.Node, since uint64, want serverside.Tally) {
 	t.Helper()
 	gatetest.Until(t, func() error { // a request is counted when its answer has ended
 		if got := n.Gate.Tally("default", since); got != want {
@@ -75,7 +76,7 @@ func TestTally(t *testing.T) {
 			}
 		})
 		primary, entry := step.Start(t, server)
-		var want proxy.Tally
+		var want serverside.Tally
 		awaitTally(t, primary, 7, want)
 		for _, c := range []struct {
 			path   string
@@ -149,7 +150,7 @@ func TestTally_CutBeforeItsAnswer(t *testing.T) {
 			t.Errorf("%q, %v", text, err)
 		}
 		primary.Stop() // all is counted then
-		awaitTally(t, primary, 7, proxy.Tally{})
+		awaitTally(t, primary, 7, serverside.Tally{})
 	})
 }
 
@@ -163,18 +164,18 @@ func TestTally_Since(t *testing.T) {
 		}))
 		w.Serve(n1, 7)
 		gatetest.Ask(t, n1, http.MethodPost, "/", "")
-		awaitTally(t, n1, 7, proxy.Tally{Requests: 1, Failed: 1})
-		awaitTally(t, n1, 9, proxy.Tally{})
+		awaitTally(t, n1, 7, serverside.Tally{Requests: 1, Failed: 1})
+		awaitTally(t, n1, 9, serverside.Tally{})
 		gatetest.Ask(t, n1, http.MethodPost, "/", "")
-		awaitTally(t, n1, 9, proxy.Tally{Requests: 1, Failed: 1})
-		if got := n1.Gate.Tally("default", 8); got != (proxy.Tally{}) {
+		awaitTally(t, n1, 9, serverside.Tally{Requests: 1, Failed: 1})
+		if got := n1.Gate.Tally("default", 8); got != (serverside.Tally{}) {
 			t.Errorf("for an earlier step: %+v", got)
 		}
-		awaitTally(t, n1, 9, proxy.Tally{Requests: 1, Failed: 1})
+		awaitTally(t, n1, 9, serverside.Tally{Requests: 1, Failed: 1})
 		w.Serve(n1, 12)
 		gatetest.Ask(t, n1, http.MethodPost, "/", "")
-		awaitTally(t, n1, 12, proxy.Tally{Requests: 1, Failed: 1})
-		if got := n1.Gate.Tally("other", 12); got != (proxy.Tally{}) {
+		awaitTally(t, n1, 12, serverside.Tally{Requests: 1, Failed: 1})
+		if got := n1.Gate.Tally("other", 12); got != (serverside.Tally{}) {
 			t.Errorf("of a group without an instance here: %+v", got)
 		}
 	})
@@ -197,7 +198,7 @@ func TestTally_GRPC(t *testing.T) {
 		server.RegisterService(&service, health.NewServer())
 		primary, entry := step.Start(t, server)
 		conn := gatetest.DialGRPC(t, entry)
-		var want proxy.Tally
+		var want serverside.Tally
 		for _, c := range []codes.Code{codes.OK, codes.NotFound, codes.Internal, codes.Unknown, codes.InvalidArgument} {
 			code.Store(uint32(c))
 			err := conn.Invoke(
@@ -240,7 +241,7 @@ func TestHealthChecks_DoNotHideFailures(t *testing.T) {
 				}
 			}
 		}
-		awaitTally(t, primary, 7, proxy.Tally{Requests: requests, Failed: requests})
+		awaitTally(t, primary, 7, serverside.Tally{Requests: requests, Failed: requests})
 		if health := meter.Server("default").Judge(7); health.Failed != requests {
 			t.Errorf("the failures are not reported: %+v", health)
 		}
@@ -259,7 +260,7 @@ func TestBadInput_DoesNotBlameTheServer(t *testing.T) {
 		}), func(c *proxy.Config) { c.Traffic = meter })
 		w.Serve(primary, 7)
 		entry := w.Add("n2", nil)
-		var want proxy.Tally
+		var want serverside.Tally
 		send := func(status int, message string) {
 			body := fmt.Sprintf(`{"error":{"message":%q}}`, message)
 			res, got := gatetest.Ask(t, entry, http.MethodPost, fmt.Sprint("/v1/embeddings?", status), body)
@@ -300,7 +301,7 @@ func TestTally_MalformedUpload(t *testing.T) {
 			t.Errorf("the client got %q", got)
 		}
 		gatetest.Ask(t, n, http.MethodGet, "/", "")
-		awaitTally(t, n, 7, proxy.Tally{Requests: 1})
+		awaitTally(t, n, 7, serverside.Tally{Requests: 1})
 	})
 }
 
@@ -322,6 +323,6 @@ func TestTally_Resumed(t *testing.T) {
 		if err != nil || !strings.Contains(text, "[DONE]") {
 			t.Fatal(err, text)
 		}
-		awaitTally(t, n, 7, proxy.Tally{Requests: 2, Failed: 1})
+		awaitTally(t, n, 7, serverside.Tally{Requests: 2, Failed: 1})
 	})
 }

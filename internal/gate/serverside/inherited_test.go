@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/serverside"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
@@ -17,12 +18,12 @@ import (
 func TestReport_RequestsFromBeforeAReload(t *testing.T) {
 	const oneModel, adapters = `{"data":[{"id":"m"}]}`, `{"data":[{"id":"m"},{"id":"a"}]}`
 	var (
-		unread  = proxy.InstanceStatus{}
-		idle    = proxy.InstanceStatus{Steps: 7}
-		running = proxy.InstanceStatus{Steps: 7, Running: 16}
-		backlog = proxy.InstanceStatus{Steps: 7, Running: 16, Queued: 80}
+		unread  = serverside.InstanceStatus{}
+		idle    = serverside.InstanceStatus{Steps: 7}
+		running = serverside.InstanceStatus{Steps: 7, Running: 16}
+		backlog = serverside.InstanceStatus{Steps: 7, Running: 16, Queued: 80}
 	)
-	type readings = []proxy.InstanceStatus
+	type readings = []serverside.InstanceStatus
 	for name, c := range map[string]struct {
 		models    string
 		readings  readings
@@ -43,7 +44,7 @@ func TestReport_RequestsFromBeforeAReload(t *testing.T) {
 				w := gatetest.NewWorld(t)
 				n1 := w.Add("n1", server, func(cfg *proxy.Config) {
 					cfg.Instances[0].Kind = "vllm"
-					cfg.Instances[0].Status = func() proxy.InstanceStatus { return c.readings[current.Load()] }
+					cfg.Instances[0].Status = func() serverside.InstanceStatus { return c.readings[current.Load()] }
 				})
 				w.Serve(n1, 7)
 				for i := range c.readings {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/hastate/hastate/internal/gate/protocol"
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
 )
 
@@ -40,7 +41,7 @@ func TestEpoch_StaleIsRefused(t *testing.T) {
 			nil,
 		)
 		w.Serve(n2, 9)
-		for name, stale := range map[string]proxy.Primary{
+		for name, stale := range map[string]routing.Primary{
 			"the old primary":               {Node: "n1", Epoch: 7, Exists: true},
 			"the new one, by the old epoch": {Node: "n2", Epoch: 7, Exists: true},
 			"by an epoch that is not yet":   {Node: "n2", Epoch: 11, Exists: true},
@@ -61,7 +62,7 @@ func TestEpoch_StaleIsRefused(t *testing.T) {
 			if old.Load() != 0 || next.Load() != before {
 				t.Errorf("%s: an instance has got a request with a stale epoch", name)
 			}
-			w.See("n3", proxy.Primary{Node: "n2", Epoch: 9, Exists: true})
+			w.See("n3", routing.Primary{Node: "n2", Epoch: 9, Exists: true})
 			got, want := <-answer, "n2 epoch=9 group=default "+name+"<nil>"
 			if got != want {
 				t.Errorf("%s: %q, want %q", name, got, want)

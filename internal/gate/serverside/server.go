@@ -20,33 +20,61 @@ import (
 	"github.com/hastate/hastate/internal/gate/warm"
 )
 
-// Instance is proxy.Instance, which describes the fields.
+// Instance is a local model server.
 type Instance struct {
-	Group            string
-	Address          string
-	GRPCAddress      string
-	Kind             string
-	TLS              *tls.Config
-	RewriteHost      bool
+	// Group is the group that it belongs to.
+	Group string
+	// Address is the host:port for requests.
+	Address string
+	// GRPCAddress is the host:port for gRPC calls, if that differs.
+	GRPCAddress string
+	// TLS is nil if the server speaks plaintext.
+	TLS *tls.Config
+	// RewriteHost is proxy.Settings.RewriteHost for this instance alone, except for same-origin browser
+	// requests.
+	RewriteHost bool
+	// Authorization returns the header that replaces a key of the gate's clients. It may be nil, or
+	// return "".
+	Authorization func() string
+	// KeyHeader returns the name of that header. If it is nil, the name is Authorization.
+	KeyHeader func() string
+	// Capacity is how many requests it runs at once. If it is 0, the gate asks the server, if one
+	// of its Kind can tell.
+	Capacity int
+	// Kind is the name of its preset.
+	Kind string
+	// Weight is its relative share of conversations with BalanceSpread. The default is 1.
+	Weight float64
+	// Status returns the results of its health checks. It must not block, and may be nil.
+	Status func() InstanceStatus
+	// Version returns NAME:VERSION of its model, for the header X-HA-Model-Version. It must not block.
+	// It may be nil, or return "".
+	Version func() string
+	// LoadedModels returns the names of the models in its memory. It must not block. It is nil unless
+	// the server swaps its models as requests name them.
+	LoadedModels func() []string
+	// SurvivesDemotion is set if a demotion leaves its running requests alone.
 	SurvivesDemotion bool
-	Authorization    func() string
-	KeyHeader        func() string
-	Capacity         int
-	Weight           float64
-	Status           func() InstanceStatus
-	Version          func() string
-	LoadedModels     func() []string
-	Lease            func() (epoch uint64, ok bool)
-	Holds            func(epoch uint64) bool
-	AwaitLease       func(ctx context.Context, epoch uint64) bool
-	Ready            func() bool
-	Available        func() bool
-	Warmed           func()
+	// Lease returns the epoch under which it may get new requests now, or false.
+	Lease func() (epoch uint64, ok bool)
+	// Holds reports whether the lease of an epoch is valid now, even if a drain allows no new
+	// requests.
+	Holds func(epoch uint64) bool
+	// AwaitLease is called when Holds is false. It waits while requests of the epoch are paused,
+	// and reports whether they may continue under a valid lease. If it is nil, they never do.
+	AwaitLease func(ctx context.Context, epoch uint64) bool
+	// Ready reports whether it can serve requests that need no lease.
+	Ready func() bool
+	// Available reports whether a ready instance may be given fallback requests: it is not being
+	// drained, fenced or put to sleep. If it is nil, Ready decides.
+	Available func() bool
+	// Warmed is called after each warming request that it completed as a standby. It may be nil.
+	Warmed func()
 }
 
 // InstanceStatus is what a node's health checks know about its model server.
 type InstanceStatus struct {
-	// Model is the server's current model version, in the form of proxy.Config.Model.
+	// Model is the server's current model version, in the form of routing.Live.Model.
 	Model string
 	// Failed is set if the server is down or hung.
 	Failed bool

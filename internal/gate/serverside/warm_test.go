@@ -13,6 +13,7 @@ import (
 
 	"github.com/hastate/hastate/internal/gate/protocol"
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
 )
 
@@ -150,7 +151,7 @@ func TestWarming_ReachesStandbyDuringStream(t *testing.T) {
 func TestWarming_Yields(t *testing.T) {
 	for name, event := range map[string]func(*testing.T, *warmedWorld){
 		// Only the standby knows: the primary's host may be lost.
-		"to a grant": func(_ *testing.T, w *warmedWorld) { w.See("b", proxy.Primary{Epoch: 2, Exists: true}) },
+		"to a grant": func(_ *testing.T, w *warmedWorld) { w.See("b", routing.Primary{Epoch: 2, Exists: true}) },
 		"to a lease": func(_ *testing.T, w *warmedWorld) { w.standby.Hold(2, false) },
 		"to a client": func(t *testing.T, w *warmedWorld) {
 			t.Helper()

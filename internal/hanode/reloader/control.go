@@ -15,7 +15,7 @@ import (
 	"github.com/hastate/hastate/internal/base/build"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/engine/child"
-	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/reload"
 )
 
@@ -36,7 +36,7 @@ type Response struct {
 	Error   string
 	Version string
 	Pending string
-	Routes  *proxy.RoutingTable
+	Routes  *routing.Table
 	// Server is nil if the node starts no model server, or is release 0.3.0.
 	Server *child.Startup
 	// Warnings are about the configuration that the node runs with.

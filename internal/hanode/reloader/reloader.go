@@ -41,7 +41,7 @@ import (
 	"github.com/hastate/hastate/internal/base/priority"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/engine/child"
-	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/hanode/config"
 	"github.com/hastate/hastate/internal/hanode/console"
 	"github.com/hastate/hastate/internal/reload"
@@ -435,7 +435,7 @@ func (r *Reloader) Replace(ctx context.Context, n *node.Node) error {
 	drain := func(timeout time.Duration) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 		defer cancel()
-		if err := retire(ctx, func() *proxy.RoutingTable { return r.routes(ctx) }); err != nil {
+		if err := retire(ctx, func() *routing.Table { return r.routes(ctx) }); err != nil {
 			r.log.Warn("aborting requests that began before the reload", "error", err)
 		}
 	}
@@ -473,7 +473,7 @@ func (r *Reloader) Replace(ctx context.Context, n *node.Node) error {
 }
 
 // routes returns those of the current process, or nil.
-func (r *Reloader) routes(ctx context.Context) *proxy.RoutingTable {
+func (r *Reloader) routes(ctx context.Context) *routing.Table {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	var res Response

@@ -21,7 +21,7 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/cluster/discovery"
-	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/holder"
 	"github.com/hastate/hastate/internal/status/problem"
@@ -46,7 +46,7 @@ type Checker struct {
 	Addresses map[string]string
 	// Gate finds the gate of another node, and Answers reports whether that node has responded
 	// recently.
-	Gate    func(node string) (proxy.Peer, bool)
+	Gate    func(node string) (routing.Peer, bool)
 	Answers func(raft.ServerID) bool
 	Canvass func(ctx context.Context, node string, req *peerpb.CanvassRequest) (*peerpb.CanvassResponse, error)
 

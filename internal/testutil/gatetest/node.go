@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/serverside"
 	"github.com/hastate/hastate/internal/gate/upstream"
 )
 
@@ -46,7 +47,7 @@ type Node struct {
 	ready      bool
 }
 
-func (n *Node) startInstance(handler http.Handler) proxy.Instance {
+func (n *Node) startInstance(handler http.Handler) serverside.Instance {
 	t := n.World.t
 	n.Instance = NewUnstartedServer(t, handler)
 	server := n.Instance.Config
@@ -60,7 +61,7 @@ func (n *Node) startInstance(handler http.Handler) proxy.Instance {
 		n.Instance.CloseClientConnections()
 		n.Instance.Close()
 	})
-	return proxy.Instance{
+	return serverside.Instance{
 		Group:   "default",
 		Address: n.Instance.Listener.Addr().String(),
 		Lease:   n.lease,

@@ -13,7 +13,7 @@ import (
 	"github.com/hastate/hastate/internal/gate/serverside"
 )
 
-// Parts are the internal parts of a gate. A proxy.Cluster that embeds Parts gets them from proxy.New.
+// Parts are the internal parts of a gate. A routing.Cluster that embeds Parts gets them from proxy.New.
 type Parts struct {
 	Shared     *exchange.Config
 	ClientSide *clientside.Gate

@@ -8,11 +8,11 @@ import (
 
 	"github.com/hastate/hastate/internal/gate/clientside"
 	"github.com/hastate/hastate/internal/gate/exchange"
-	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/gate/serverside"
 )
 
-// view is what one node knows about its World. It implements proxy.Cluster.
+// view is what one node knows about its World. It implements routing.Cluster.
 type view struct {
 	node *Node
 	// cooldown and probeTimeout replace the gate's own, unless they are 0.
@@ -27,7 +27,7 @@ func (v *view) Assembled(shared *exchange.Config, client *clientside.Gate, serve
 	v.node.Assembled(shared, client, server)
 }
 
-func (v *view) Primary(string) proxy.Primary {
+func (v *view) Primary(string) routing.Primary {
 	w := v.node.World
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -45,7 +45,7 @@ func (v *view) Standbys(string) []string {
 	return w.standbys
 }
 
-func (v *view) Peer(id string) (proxy.Peer, bool) {
+func (v *view) Peer(id string) (routing.Peer, bool) {
 	w := v.node.World
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -54,9 +54,9 @@ func (v *view) Peer(id string) (proxy.Peer, bool) {
 	}
 	n, ok := w.nodes[id]
 	if !ok || id == v.node.ID { // nobody tells a node of its own gate
-		return proxy.Peer{}, false
+		return routing.Peer{}, false
 	}
-	return proxy.Peer{Address: n.Address, Pass: n.Gate.Pass(), Certificate: n.Gate.Certificate()}, true
+	return routing.Peer{Address: n.Address, Pass: n.Gate.Pass(), Certificate: n.Gate.Certificate()}, true
 }
 
 func (v *view) Changed() <-chan struct{} {

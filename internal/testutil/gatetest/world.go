@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
+	"github.com/hastate/hastate/internal/gate/serverside"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
@@ -25,14 +27,14 @@ type World struct {
 
 	// mu guards the fields below.
 	mu       sync.Mutex
-	primary  proxy.Primary
+	primary  routing.Primary
 	standbys []string
 	changed  chan struct{}
 	nodes    map[string]*Node
 	// views has the primary for each node that disagrees with the others.
-	views map[string]proxy.Primary
+	views map[string]routing.Primary
 	// peers replace the nodes' own gates.
-	peers map[string]proxy.Peer
+	peers map[string]routing.Peer
 }
 
 // NewWorld returns a cluster with one group, no nodes and no primary.
@@ -45,10 +47,10 @@ func NewWorld(t testing.TB) *World {
 	}
 	return &World{
 		t:       t,
-		primary: proxy.Primary{Exists: true},
+		primary: routing.Primary{Exists: true},
 		changed: make(chan struct{}),
 		nodes:   map[string]*Node{},
-		views:   map[string]proxy.Primary{},
+		views:   map[string]routing.Primary{},
 	}
 }
 
@@ -57,9 +59,9 @@ func NewWorld(t testing.TB) *World {
 func (w *World) Add(id string, handler http.Handler, change ...func(*proxy.Config)) *Node {
 	w.t.Helper()
 	n := &Node{World: w, ID: id, ready: true}
-	cfg := proxy.Config{Node: id, Cluster: &view{node: n}}
+	cfg := proxy.Config{Node: id, Live: routing.Live{Cluster: &view{node: n}}}
 	if handler != nil {
-		cfg.Instances = []proxy.Instance{n.startInstance(handler)}
+		cfg.Instances = []serverside.Instance{n.startInstance(handler)}
 	}
 	for _, apply := range change {
 		apply(&cfg)
@@ -97,7 +99,7 @@ func (w *World) Serve(n *Node, epoch uint64) {
 			other.Hold(0, true)
 		}
 	}
-	primary := proxy.Primary{Epoch: epoch, Exists: true}
+	primary := routing.Primary{Epoch: epoch, Exists: true}
 	if n != nil {
 		n.Hold(epoch, false)
 		primary.Node = n.ID
@@ -106,7 +108,7 @@ func (w *World) Serve(n *Node, epoch uint64) {
 }
 
 // SetPrimary tells every gate of a primary, and changes no lease.
-func (w *World) SetPrimary(primary proxy.Primary) {
+func (w *World) SetPrimary(primary routing.Primary) {
 	w.mu.Lock()
 	w.primary = primary
 	w.mu.Unlock()
@@ -114,7 +116,7 @@ func (w *World) SetPrimary(primary proxy.Primary) {
 }
 
 // See tells one gate of a primary. It then ignores Serve and SetPrimary.
-func (w *World) See(id string, primary proxy.Primary) {
+func (w *World) See(id string, primary routing.Primary) {
 	w.mu.Lock()
 	w.views[id] = primary
 	w.mu.Unlock()
@@ -138,7 +140,7 @@ func (w *World) SetStandbys(ids ...string) {
 
 // SetPeers says where the gates of some nodes are, in place of the truth and of earlier calls. A
 // peer without an address is unknown. It does not call Notify.
-func (w *World) SetPeers(peers map[string]proxy.Peer) {
+func (w *World) SetPeers(peers map[string]routing.Peer) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.peers = peers
@@ -148,7 +150,7 @@ func (w *World) SetPeers(peers map[string]proxy.Peer) {
 func (w *World) Hang(id string) {
 	l := Listen(w.t)
 	w.t.Cleanup(func() { _ = l.Close() })
-	w.SetPeers(map[string]proxy.Peer{id: {Address: l.Addr().String(), Pass: "unused"}})
+	w.SetPeers(map[string]routing.Peer{id: {Address: l.Addr().String(), Pass: "unused"}})
 }
 
 // AwaitRound returns when a node whose attempts are all waiting has seen the current primary.
