@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package proc starts and ends real processes for the demo, the soak and the
-// process tests: only processes that it started itself, by pid, and none
-// outlives its starter.
 package proc
 
 import (
