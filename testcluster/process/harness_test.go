@@ -13,7 +13,7 @@ import (
 	"io"
 	"os/exec"
 	"path/filepath"
-	"strconv"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -24,6 +24,7 @@ import (
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/base/proc"
+	"github.com/hastate/hastate/internal/hanode/launch"
 	"github.com/hastate/hastate/internal/testutil/memdir"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -71,6 +72,11 @@ func start(t *testing.T, spec proc.Spec) *proc.Process {
 	if err != nil {
 		t.Fatal(err)
 	}
+	return killAtEnd(t, p)
+}
+
+// killAtEnd kills a process when the test ends, before the directories that were made for it go.
+func killAtEnd(t *testing.T, p *proc.Process) *proc.Process {
 	t.Cleanup(func() {
 		if err := p.Kill(); err != nil {
 			t.Error(err)
@@ -157,7 +163,8 @@ func addresses(t *testing.T, n int) []string {
 
 // host is one node and the model server beside it.
 type host struct {
-	id, dir string
+	launched *launch.Host
+	id, dir  string
 	// grpc and web are the node's, target and address its model server's.
 	grpc, web, target, address string
 	node, model                *proc.Process
@@ -172,12 +179,11 @@ type host struct {
 type cluster struct {
 	// t is the test that runs now, owner the one that the processes end with.
 	t, owner *testing.T
+	launched *launch.Cluster
 	hosts    []*host
 	client   *client.Client
 	// profile of the timeouts.
 	profile string
-	// expect is --bootstrap-expect.
-	expect int
 }
 
 // options of newCluster.
@@ -205,48 +211,47 @@ type options struct {
 func newCluster(t *testing.T, o options) *cluster {
 	t.Helper()
 	size := cmp.Or(o.size, 3)
-	c := &cluster{t: t, owner: t, profile: cmp.Or(o.profile, "lan"), expect: size}
-	at := addresses(t, 4*size)
-	for i := range size {
+	hosts, err := launch.NewHosts(size, hanodePath, memdir.New(t))
+	if err != nil {
+		t.Fatal(err)
+	}
+	launched, err := launch.New(hosts, client.Options{Name: "process test", DialOptions: o.dial})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := &cluster{t: t, owner: t, launched: launched, client: launched.Client, profile: cmp.Or(o.profile, "lan")}
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Log(c.tails())
+		}
+		if err := launched.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+
+	for i, l := range hosts {
 		h := &host{
-			id:      fmt.Sprintf("n%d", i+1),
-			grpc:    at[4*i],
-			web:     at[4*i+1],
-			target:  at[4*i+2],
-			address: at[4*i+3],
-			program: o.program,
+			launched: l,
+			id:       l.ID,
+			dir:      l.DataDir,
+			grpc:     l.GRPC,
+			web:      l.HTTP,
+			target:   l.ModelGRPC,
+			address:  l.ModelHTTP,
+			conn:     dial(t, l.GRPC, o.dial...),
+			program:  o.program,
 		}
 		if o.nodeArgs != nil {
 			h.nodeArgs = o.nodeArgs(h.id)
 		}
-		h.dir = memdir.New(t)
 		if i < len(o.dirs) {
 			h.dir = o.dirs[i]
 		}
-		h.conn = dial(t, h.grpc, o.dial...)
 		c.hosts = append(c.hosts, h)
 	}
-	var err error
-	c.client, err = client.Dial(client.Options{Endpoints: c.endpoints(), Name: "process test", DialOptions: o.dial})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if err := c.client.Close(); err != nil {
-			t.Error(err)
-		}
-	})
-	t.Cleanup(func() { // runs before the processes are killed
-		if t.Failed() {
-			t.Log(c.tails())
-		}
-	})
 	for _, h := range c.hosts {
 		if o.models {
-			h.nodeArgs = append([]string{
-				"--instance-kind", "grpc", "--instance-target", h.target, "--instance-address", h.address,
-				"--instance-interval", "100ms",
-			}, h.nodeArgs...)
+			h.nodeArgs = slices.Concat(h.launched.InstanceArgs(), []string{"--instance-interval", "100ms"}, h.nodeArgs)
 			c.startModel(h, o.modelArgs...)
 		}
 		c.startNode(h)
@@ -256,6 +261,7 @@ func newCluster(t *testing.T, o options) *cluster {
 		c.ready(size)
 		c.serving(0)
 	}
+	launched.ExpectExits()
 	return c
 }
 
@@ -283,48 +289,34 @@ func dial(t *testing.T, address string, opts ...grpc.DialOption) *grpc.ClientCon
 	return conn
 }
 
-func (c *cluster) endpoints() []string {
-	var out []string
-	for _, h := range c.hosts {
-		out = append(out, h.grpc)
+func (c *cluster) failOn(err error) {
+	c.t.Helper()
+	if err != nil {
+		c.t.Fatal(err)
 	}
-	return out
 }
+
+func (c *cluster) endpoints() []string { return launch.Endpoints(c.launched.Hosts) }
 
 func (c *cluster) startNode(h *host) {
 	c.t.Helper()
-	args := []string{
-		"run", "--node-id", h.id, "--data-dir", h.dir, "--listen", h.grpc, "--http-listen", h.web, "--profile",
-		c.profile,
-		"--bootstrap-expect", strconv.Itoa(c.expect), "--join", strings.Join(c.endpoints(), ","),
-	}
-	h.node = start(c.owner, proc.Spec{
-		Name: "node " + h.id,
-		Path: cmp.Or(h.program, hanodePath),
-		Args: append(args, h.nodeArgs...),
-	})
+	h.launched.DataDir = h.dir
+	h.launched.Program = cmp.Or(h.program, hanodePath)
+	c.failOn(c.launched.StartNode(h.launched, append([]string{"--profile", c.profile}, h.nodeArgs...)...))
+	h.node = killAtEnd(c.owner, h.launched.Node)
 }
 
 func (c *cluster) startModel(h *host, args ...string) {
 	c.t.Helper()
-	args = append([]string{
-		"textserver", "--http", h.address, "--grpc", h.target, "--hastate", strings.Join(c.endpoints(), ","),
-		"--name", h.id, "--seed", "7", "--token-delay", "1ms", "--allow-faults",
-	}, args...)
-	h.model = start(c.owner, proc.Spec{Name: "model server of " + h.id, Path: hanodePath, Args: args})
+	command := []string{
+		hanodePath, "textserver", "--http", h.address, "--grpc", h.target, "--name", h.id,
+		"--hastate", strings.Join(c.endpoints(), ","), "--seed", "7", "--token-delay", "1ms", "--allow-faults",
+	}
+	c.failOn(c.launched.StartModel(h.launched, append(command, args...)...))
+	h.model = killAtEnd(c.owner, h.launched.Model)
 }
 
-func (c *cluster) tails() string {
-	var b strings.Builder
-	for _, h := range c.hosts {
-		for _, p := range []*proc.Process{h.node, h.model} {
-			if p != nil {
-				fmt.Fprintf(&b, "--- %s ---\n%s\n", p.Spec.Name, p.Tail())
-			}
-		}
-	}
-	return b.String()
-}
+func (c *cluster) tails() string { return c.launched.Logs(launch.AllLines) }
 
 func (c *cluster) host(id string) *host {
 	c.t.Helper()
@@ -339,17 +331,7 @@ func (c *cluster) host(id string) *host {
 
 // but are the hosts other than some.
 func (c *cluster) but(some ...*host) []*host {
-	var out []*host
-next:
-	for _, h := range c.hosts {
-		for _, s := range some {
-			if s == h {
-				continue next
-			}
-		}
-		out = append(out, h)
-	}
-	return out
+	return slices.DeleteFunc(slices.Clone(c.hosts), func(h *host) bool { return slices.Contains(some, h) })
 }
 
 // status asks one node.
@@ -363,75 +345,27 @@ func (h *host) status(ctx context.Context) (*pb.StatusResponse, error) {
 // and that says so itself.
 func (c *cluster) leader(but ...*host) *host {
 	c.t.Helper()
-	var leader *host
-	eventually(c.t, "a leader", func() error {
-		leader = nil
-		for _, h := range c.but(but...) {
-			s, err := h.status(c.t.Context())
-			if err != nil {
-				return fmt.Errorf("%s: %w", h.id, err)
-			}
-			if s.GetLeaderId() == "" {
-				return fmt.Errorf("%s knows no leader", h.id)
-			}
-			if leader != nil && leader.id != s.GetLeaderId() {
-				return fmt.Errorf("%s says %s, another says %s", h.id, s.GetLeaderId(), leader.id)
-			}
-			leader = c.host(s.GetLeaderId())
-		}
-		for _, b := range but {
-			if leader == b {
-				return fmt.Errorf("%s still leads", b.id)
-			}
-		}
-		s, err := leader.status(c.t.Context())
-		if err == nil && s.GetRaftState() != "Leader" {
-			err = fmt.Errorf("%s is %s", leader.id, s.GetRaftState())
-		}
-		return err
-	})
-	return leader
+	var except []*launch.Host
+	for _, h := range but {
+		except = append(except, h.launched)
+	}
+	leader, err := c.launched.AwaitLeader(within(c.t), except...)
+	c.failOn(err)
+	return c.host(leader.ID)
 }
 
 // ready waits until so many model servers are ready.
 func (c *cluster) ready(want int) {
 	c.t.Helper()
-	eventually(c.t, "ready model servers", func() error {
-		ready := 0
-		err := c.client.Call(
-			c.t.Context(),
-			client.Repeatable,
-			func(ctx context.Context, cc grpc.ClientConnInterface) error {
-				reply, err := pb.NewGroupServiceClient(cc).ListGroups(ctx, &pb.ListGroupsRequest{})
-				for _, in := range reply.GetInstances() {
-					if in.GetState() == pb.InstanceState_INSTANCE_STATE_READY {
-						ready++
-					}
-				}
-				return err
-			},
-		)
-		if err == nil && ready < want {
-			err = fmt.Errorf("%d of %d", ready, want)
-		}
-		return err
-	})
+	c.failOn(c.launched.AwaitReady(within(c.t), want))
 }
 
 // serving waits for a primary that serves under an epoch above.
 func (c *cluster) serving(above uint64) (*host, uint64) {
 	c.t.Helper()
-	var p client.Primary
-	eventually(c.t, fmt.Sprintf("a primary above epoch %d", above), func() error {
-		ctx, cancel := context.WithTimeout(c.t.Context(), 5*time.Second)
-		defer cancel()
-		var err error
-		if p, err = c.client.Primary(ctx, ""); err == nil && (!p.Serving() || p.Epoch <= above) {
-			err = fmt.Errorf("%q under epoch %d is %s", p.NodeID, p.Epoch, p.Phase)
-		}
-		return err
-	})
-	return c.host(p.NodeID), p.Epoch
+	primary, epoch, err := c.launched.AwaitPrimary(within(c.t), above)
+	c.failOn(err)
+	return c.host(primary.ID), epoch
 }
 
 // readAll is for error texts.

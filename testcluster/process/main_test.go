@@ -5,13 +5,15 @@
 package process
 
 import (
+	"context"
 	"flag"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/hastate/hastate/internal/hanode/launch"
 )
 
 // hanodePath and hactlPath are the programs under test, enginePath plays a model server; all are
@@ -49,18 +51,9 @@ func run(m *testing.M) int {
 	_ = os.Setenv("XDG_CONFIG_HOME", filepath.Join(dir, "config"))
 	hanodePath, hactlPath, enginePath = filepath.Join(dir,
 		"hanode"), filepath.Join(dir, "hactl"), filepath.Join(dir, "fakeengine")
-	build := exec.Command(
-		"go",
-		"build",
-		"-o",
-		dir,
-		"github.com/hastate/hastate/cmd/hanode",
-		"github.com/hastate/hastate/cmd/hactl",
-		"github.com/hastate/hastate/examples/fakeengine",
-		"github.com/hastate/hastate/testcluster/fakerank",
-	)
-	if out, err := build.CombinedOutput(); err != nil {
-		fmt.Fprintf(os.Stderr, "build the programs: %v\n%s", err, out)
+	programs := []string{"./cmd/hanode", "./cmd/hactl", "./examples/fakeengine", "./testcluster/fakerank"}
+	if err := launch.Build(context.Background(), dir, programs...); err != nil {
+		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
 	code := m.Run()

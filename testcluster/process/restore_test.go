@@ -189,6 +189,7 @@ func (d *disaster) loseAll() {
 	}
 	_ = d.client.Close() // its cluster is gone
 	d.client = next
+	d.launched.Client = next
 }
 
 // waiting checks that every node gives a reason and serves nothing.

@@ -16,6 +16,8 @@ import (
 	"strings"
 	"text/tabwriter"
 	"time"
+
+	"github.com/hastate/hastate/internal/hanode/launch"
 )
 
 const mib = 1 << 20
@@ -113,10 +115,10 @@ func growthTable(w io.Writer, all []growth) error {
 
 // sample asks all nodes, and looks at their folders.
 func (c *cluster) sample(ctx context.Context) (most sample, err error) {
-	for i := range nodes {
-		one, err := c.sampleNode(ctx, i)
+	for _, h := range c.Hosts {
+		one, err := sampleNode(ctx, h)
 		if err != nil {
-			return most, fmt.Errorf("look at n%d: %w", i+1, err)
+			return most, fmt.Errorf("look at %s: %w", h.ID, err)
 		}
 		for _, f := range figures {
 			*f.of(&most) = max(*f.of(&most), *f.of(&one))
@@ -125,10 +127,10 @@ func (c *cluster) sample(ctx context.Context) (most sample, err error) {
 	return most, nil
 }
 
-func (c *cluster) sampleNode(ctx context.Context, i int) (s sample, err error) {
+func sampleNode(ctx context.Context, h *launch.Host) (s sample, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+c.web[i]+"/metrics", nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+h.HTTP+"/metrics", nil)
 	if err != nil {
 		return s, err
 	}
@@ -140,7 +142,7 @@ func (c *cluster) sampleNode(ctx context.Context, i int) (s sample, err error) {
 	if err := s.metrics(answer.Body); err != nil {
 		return s, err
 	}
-	return s, s.folder(c.dataDir(i))
+	return s, s.folder(h.DataDir)
 }
 
 // metrics takes what it needs from the text of a node's metrics, all of which must be there.

@@ -13,9 +13,7 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
 	"os/signal"
-	"path/filepath"
 	"syscall"
 	"time"
 )
@@ -63,15 +61,4 @@ type options struct {
 	steady   time.Duration
 	rate     int
 	progress io.Writer
-}
-
-// build builds hanode into a folder.
-func build(ctx context.Context, dir string) (string, error) {
-	path := filepath.Join(dir, "hanode")
-	out, err := exec.CommandContext(ctx, "go", "build", "-o", path, "github.com/hastate/hastate/cmd/hanode").
-		CombinedOutput()
-	if err != nil {
-		return "", fmt.Errorf("build hanode: %w: %s", err, out)
-	}
-	return path, nil
 }

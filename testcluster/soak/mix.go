@@ -14,6 +14,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/hanode/launch"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -47,7 +48,7 @@ type mix struct {
 // startMix runs until ctx ends; the owner waits then.
 func startMix(ctx context.Context, c *cluster, rate int) *mix {
 	m := &mix{c: c, broken: make(chan struct{})}
-	s := c.client.Sessions(hastate.DefaultGroup)
+	s := c.Client.Sessions(hastate.DefaultGroup)
 	turns := make(chan struct{})
 	burst := max(rate*int(mixEvery/time.Millisecond)/1000, 1)
 	// They bound the operations under way: one that finds none free is left out.
@@ -138,7 +139,7 @@ func (m *mix) visits(ctx context.Context) {
 func (m *mix) visit(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, opTimeout)
 	defer cancel()
-	c, err := client.Dial(client.Options{Endpoints: m.c.endpoints, Name: "visitor"})
+	c, err := client.Dial(client.Options{Endpoints: launch.Endpoints(m.c.Hosts), Name: "visitor"})
 	if err != nil {
 		return err
 	}

@@ -7,12 +7,13 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"time"
 
 	"google.golang.org/grpc"
 
-	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/hanode/launch"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -49,8 +50,8 @@ type steadyReport struct {
 // interrupted run is judged by what there is.
 func runSteady(ctx context.Context, o options, dir string) (r steadyReport, err error) {
 	if o.hanode == "" {
-		o.hanode, err = build(ctx, dir)
-		if err != nil {
+		o.hanode = filepath.Join(dir, "hanode")
+		if err := launch.Build(ctx, dir, "./cmd/hanode"); err != nil {
 			return r, err
 		}
 	}
@@ -60,7 +61,7 @@ func runSteady(ctx context.Context, o options, dir string) (r steadyReport, err 
 	if err != nil {
 		return r, err
 	}
-	defer func() { err = errors.Join(err, c.stop()) }()
+	defer func() { err = errors.Join(err, c.Close()) }()
 	began := time.Now()
 	loading, stop := context.WithTimeout(ctx, o.steady)
 	defer stop()
@@ -114,7 +115,7 @@ func (c *cluster) observe(ctx context.Context, m *mix, r *steadyReport) error {
 				return nil
 			}
 			if err != nil {
-				return fmt.Errorf("%w\n%s", err, c.tails())
+				return fmt.Errorf("%w%s", err, c.Logs(launch.AllLines))
 			}
 			s.Seconds = int(time.Since(began).Seconds())
 			s.P50Ms, s.P99Ms = m.latencies()
@@ -128,23 +129,21 @@ func (c *cluster) observe(ctx context.Context, m *mix, r *steadyReport) error {
 func (c *cluster) move(ctx context.Context, turn int, r *steadyReport) error {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	return c.client.Call(ctx, client.Once, func(ctx context.Context, cc grpc.ClientConnInterface) error {
-		if turn%2 == 0 {
-			_, err := pb.NewClusterServiceClient(cc).TransferLeadership(ctx, &pb.TransferLeadershipRequest{})
-			if err == nil {
-				r.Transfers++
-			}
-			return err
-		}
-		_, err := pb.NewGroupServiceClient(cc).Switchover(ctx, &pb.SwitchoverRequest{
-			Group:  hastate.DefaultGroup,
-			Reason: "soak",
-		})
+	if turn%2 == 1 {
+		err := c.Switchover(ctx, "soak")
 		if err == nil {
 			r.Switchovers++
 		}
 		return err
+	}
+	err := c.Client.Call(ctx, client.Once, func(ctx context.Context, cc grpc.ClientConnInterface) error {
+		_, err := pb.NewClusterServiceClient(cc).TransferLeadership(ctx, &pb.TransferLeadershipRequest{})
+		return err
 	})
+	if err == nil {
+		r.Transfers++
+	}
+	return err
 }
 
 // steady has a folder of its own, which is left for a look if something was wrong.

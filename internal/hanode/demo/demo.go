@@ -55,6 +55,8 @@ const (
 	runTimeout = 10 * time.Minute
 	// callTimeout bounds one attempt of a call.
 	callTimeout = 10 * time.Second
+	// logLines is how much of each process's output a failed run shows.
+	logLines = 12
 )
 
 const terms = `Each of three hosts runs a model server, and beside it a hastate node.
@@ -159,13 +161,16 @@ func runOne(ctx context.Context, o Options, fault string, keep bool) (err error)
 	if err != nil {
 		return fmt.Errorf("create a temporary directory: %w", err)
 	}
-	c := &cluster{options: o, dir: dir, fault: faults[fault], timeline: &timeline{out: o.narration()}}
+	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+	c, err := newCluster(o, dir, faults[fault])
+	if err != nil {
+		return err
+	}
 	defer func() {
 		err = errors.Join(err, c.stop())
 		if err != nil && ctx.Err() == nil && !errors.Is(err, errTooSlow) {
-			fmt.Fprintf(o.Log, "%s", c.tails())
+			fmt.Fprintln(o.Log, c.Logs(logLines))
 		}
-		err = errors.Join(err, os.RemoveAll(dir))
 	}()
 	timed, cancel := context.WithTimeout(ctx, runTimeout)
 	defer cancel()
@@ -214,12 +219,12 @@ func show(ctx context.Context, c *cluster, fault string) (Result, error) {
 	if err := c.fault.prepare(ctx, c); err != nil {
 		return r, err
 	}
-	before, err := c.waitServing(ctx, 0)
+	primary, epoch, err := c.AwaitPrimary(ctx, 0)
 	if err != nil {
 		return r, err
 	}
-	r.EpochBefore = before.Epoch
-	c.timeline.say("%s is primary, %s is the leader; streaming %d tokens", before.NodeID, c.leader(ctx), tokens)
+	r.EpochBefore = epoch
+	c.timeline.say("%s is primary, %s is the leader; streaming %d tokens", primary.ID, c.leader(ctx), tokens)
 	stopWatch := c.watch(ctx)
 	defer stopWatch()
 
@@ -227,11 +232,10 @@ func show(ctx context.Context, c *cluster, fault string) (Result, error) {
 	if err := c.streamWithFault(ctx, s); err != nil {
 		return r, err
 	}
-	after, err := c.waitServing(ctx, c.fault.newEpochAfter(r.EpochBefore))
+	_, r.EpochAfter, err = c.AwaitPrimary(ctx, c.fault.newEpochAfter(r.EpochBefore))
 	if err != nil {
 		return r, err
 	}
-	r.EpochAfter = after.Epoch
 	r.ClientGapMillis = s.gap().Milliseconds()
 	r.Lost, r.Repeated, err = s.compare()
 	if err != nil {
@@ -246,6 +250,7 @@ func (c *cluster) streamWithFault(ctx context.Context, s *stream) error {
 	ctx, c.fail = context.WithCancelCause(ctx)
 	defer c.fail(nil)
 	inject := func() {
+		c.ExpectExits()
 		err := c.fault.inject(ctx, c)
 		if err == nil {
 			err = c.allow(ctx, tokens)

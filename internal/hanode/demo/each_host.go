@@ -11,24 +11,25 @@ import (
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/base/proc"
+	"github.com/hastate/hastate/internal/hanode/launch"
 )
 
 var gateURL = regexp.MustCompile(`url=(http://\S+)\n`)
 
 // startAppGate runs "hanode gate" beside the demo's client.
-func startAppGate(ctx context.Context, c *cluster) (err error) {
-	c.appGate, err = proc.Start(proc.Spec{
+func startAppGate(ctx context.Context, c *cluster) error {
+	gate, err := c.Start(proc.Spec{
 		Name: "the client's gate",
 		Path: c.options.Hanode,
-		Args: []string{"gate", "--listen", "127.0.0.1:0", "--members", c.join},
+		Args: []string{"gate", "--listen", "127.0.0.1:0", "--members", c.members()},
 	})
 	if err != nil {
 		return err
 	}
-	return c.poll(ctx, "the client's gate", func() error {
-		m := gateURL.FindStringSubmatch(c.appGate.Tail())
+	return c.Await(ctx, "the client's gate", func() error {
+		m := gateURL.FindStringSubmatch(gate.Tail())
 		if m == nil {
-			return fmt.Errorf("it printed %q", c.appGate.Tail())
+			return fmt.Errorf("it printed %q", gate.Tail())
 		}
 		c.appGateURL = m[1]
 		return nil
@@ -38,7 +39,7 @@ func startAppGate(ctx context.Context, c *cluster) (err error) {
 // killEachHost kills the primary's host, a standby's, and then the remaining one, which has the
 // next primary. Each is back before the next one dies, because three hosts tolerate one loss.
 func killEachHost(ctx context.Context, c *cluster) error {
-	left := slices.Clone(c.hosts)
+	left := slices.Clone(c.Hosts)
 	for round := 1; round <= nodes; round++ {
 		primary, err := c.primaryHost(ctx)
 		if err != nil {
@@ -51,15 +52,15 @@ func killEachHost(ctx context.Context, c *cluster) error {
 		case victim == primary:
 			victim = left[len(left)-1]
 		}
-		left = slices.DeleteFunc(left, func(h *host) bool { return h == victim })
+		left = slices.DeleteFunc(left, func(h *launch.Host) bool { return h == victim })
 
 		role := "a standby"
 		if victim == primary {
 			role = "the primary"
 			c.planned.Add(1)
 		}
-		c.timeline.fault("SIGKILL to node and model server of %s, %s", victim.id, role)
-		if err := victim.kill(); err != nil {
+		c.timeline.fault("SIGKILL to node and model server of %s, %s", victim.ID, role)
+		if err := killProcesses(victim); err != nil {
 			return err
 		}
 		if err := c.continueWithout(ctx, victim, tokens*round/nodes); err != nil {
@@ -74,12 +75,12 @@ func killEachHost(ctx context.Context, c *cluster) error {
 
 // continueWithout raises the limit after a host was killed. It waits for a token beyond the old
 // limit, which proves that the cluster works without that host.
-func (c *cluster) continueWithout(ctx context.Context, h *host, limit int) error {
+func (c *cluster) continueWithout(ctx context.Context, h *launch.Host, limit int) error {
 	old := c.limit.current()
 	if err := c.allow(ctx, limit); err != nil {
 		return err
 	}
-	return c.poll(ctx, "the stream to continue without "+h.id, func() error {
+	return c.Await(ctx, "the stream to continue without "+h.ID, func() error {
 		if int(c.streamed.Load()) <= old {
 			return errors.New("it has paused")
 		}
@@ -89,24 +90,24 @@ func (c *cluster) continueWithout(ctx context.Context, h *host, limit int) error
 
 // restart starts a host again, and waits until its node serves a linearizable read, for which it
 // must have caught up.
-func (c *cluster) restart(ctx context.Context, h *host) error {
+func (c *cluster) restart(ctx context.Context, h *launch.Host) error {
 	if err := c.startHost(ctx, h); err != nil {
 		return err
 	}
-	direct, err := client.Dial(client.Options{Endpoints: []string{h.grpc}, Name: "demo"})
+	direct, err := client.Dial(client.Options{Endpoints: []string{h.GRPC}, Name: "demo"})
 	if err != nil {
 		return err
 	}
 	defer func() { _ = direct.Close() }()
-	err = c.poll(ctx, h.id+" to rejoin", func() error {
-		if !h.node.Running() {
-			c.fail(fmt.Errorf("node %s exited unexpectedly with code %d", h.id, h.node.ExitCode()))
+	err = c.Await(ctx, h.ID+" to rejoin", func() error {
+		if !h.Node.Running() {
+			c.fail(fmt.Errorf("node %s exited unexpectedly with code %d", h.ID, h.Node.ExitCode()))
 		}
 		_, err := direct.Primary(ctx, "")
 		return err
 	})
 	if err == nil {
-		c.timeline.event("%s is back", h.id)
+		c.timeline.event("%s is back", h.ID)
 	}
 	return err
 }

@@ -8,9 +8,7 @@ import (
 	"fmt"
 	"time"
 
-	"google.golang.org/grpc"
-
-	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/hanode/launch"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -59,13 +57,13 @@ var faults = map[string]fault{
 
 // strike announces a fault that moves the primary, and returns the primary's host. The text has a
 // %s for the host's name.
-func (c *cluster) strike(ctx context.Context, text string) (*host, error) {
+func (c *cluster) strike(ctx context.Context, text string) (*launch.Host, error) {
 	h, err := c.primaryHost(ctx)
 	if err != nil {
 		return nil, err
 	}
 	c.planned.Add(1)
-	c.timeline.fault(text, h.id)
+	c.timeline.fault(text, h.ID)
 	return h, nil
 }
 
@@ -74,7 +72,7 @@ func killModel(ctx context.Context, c *cluster) error {
 	if err != nil {
 		return err
 	}
-	return h.model.Kill()
+	return h.Model.Kill()
 }
 
 func killHost(ctx context.Context, c *cluster) error {
@@ -82,8 +80,10 @@ func killHost(ctx context.Context, c *cluster) error {
 	if err != nil {
 		return err
 	}
-	return h.kill()
+	return killProcesses(h)
 }
+
+func killProcesses(h *launch.Host) error { return errors.Join(h.Node.Kill(), h.Model.Kill()) }
 
 func hangModel(ctx context.Context, c *cluster) error {
 	h, err := c.strike(ctx, "the engine of %s hangs; its /health still returns 200")
@@ -92,10 +92,10 @@ func hangModel(ctx context.Context, c *cluster) error {
 	}
 	status, err := c.postFault(ctx, h, "hang")
 	if err != nil {
-		return fmt.Errorf("hang the model of %s: %w", h.id, err)
+		return fmt.Errorf("hang the model of %s: %w", h.ID, err)
 	}
 	if status/100 != 2 {
-		return fmt.Errorf("hang the model of %s: HTTP status %d", h.id, status)
+		return fmt.Errorf("hang the model of %s: HTTP status %d", h.ID, status)
 	}
 	return nil
 }
@@ -106,47 +106,19 @@ func leaderElsewhere(ctx context.Context, c *cluster) error {
 	if err != nil {
 		return err
 	}
-	to := c.hosts[0]
-	if to == primary {
-		to = c.hosts[1]
-	}
-	return c.poll(ctx, "a leader other than the primary's node", func() error {
-		leader := c.leader(ctx)
-		if leader != "" && leader != primary.id {
-			return nil
-		}
-		err := c.client.Call(ctx, client.Once, func(ctx context.Context, cc grpc.ClientConnInterface) error {
-			_, err := pb.NewClusterServiceClient(cc).TransferLeadership(ctx, &pb.TransferLeadershipRequest{To: to.id})
-			return err
-		})
-		return errors.Join(fmt.Errorf("%q is the leader", leader), err)
-	})
+	return c.MoveLeader(ctx, c.Others(primary)...)
 }
 
 // shortDrain lets a switchover cut the stream in the middle: with the default the
 // old primary would be left to finish it.
 func shortDrain(ctx context.Context, c *cluster) error {
-	return c.setPolicy(ctx, func(policy *pb.GroupPolicy) { policy.DrainMs = 100 })
+	return c.SetPolicy(ctx, func(policy *pb.GroupPolicy) { policy.DrainMs = 100 })
 }
 
 // allowFailovers turns off flap protection, which a slow machine's extra failovers would trigger.
 func allowFailovers(ctx context.Context, c *cluster) error {
-	return c.poll(ctx, "the group's policy", func() error {
-		return c.setPolicy(ctx, func(policy *pb.GroupPolicy) { policy.MaxFailovers = 0 })
-	})
-}
-
-func (c *cluster) setPolicy(ctx context.Context, change func(*pb.GroupPolicy)) error {
-	return c.client.Call(ctx, client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) error {
-		groups := pb.NewGroupServiceClient(cc)
-		reply, err := groups.GetGroup(ctx, &pb.GetGroupRequest{})
-		if err != nil {
-			return err
-		}
-		policy := reply.GetGroup().GetPolicy()
-		change(policy)
-		_, err = groups.Configure(ctx, &pb.ConfigureRequest{Policy: policy})
-		return err
+	return c.Await(ctx, "the group's policy", func() error {
+		return c.SetPolicy(ctx, func(policy *pb.GroupPolicy) { policy.MaxFailovers = 0 })
 	})
 }
 
@@ -154,19 +126,15 @@ func killLeader(ctx context.Context, c *cluster) error {
 	if err := leaderElsewhere(ctx, c); err != nil { // a slow machine may have had an election since
 		return err
 	}
-	id, err := c.waitLeaderNot(ctx, "")
+	h, err := c.AwaitLeader(ctx)
 	if err != nil {
 		return err
 	}
-	h, ok := c.host(id)
-	if !ok {
-		return fmt.Errorf("the leader is %q, which is not a node of this demo", id)
-	}
-	c.timeline.fault("SIGKILL to the Raft leader %s; the primary is elsewhere", id)
-	if err := h.node.Kill(); err != nil {
+	c.timeline.fault("SIGKILL to the Raft leader %s; the primary is elsewhere", h.ID)
+	if err := h.Node.Kill(); err != nil {
 		return err
 	}
-	_, err = c.waitLeaderNot(ctx, id)
+	_, err = c.AwaitLeader(ctx, h)
 	c.newLeaderAt = time.Now()
 	return err
 }
@@ -175,10 +143,5 @@ func switchover(ctx context.Context, c *cluster) error {
 	if _, err := c.strike(ctx, "planned switchover away from %s"); err != nil {
 		return err
 	}
-	return c.poll(ctx, "the switchover", func() error {
-		return c.client.Call(ctx, client.Once, func(ctx context.Context, cc grpc.ClientConnInterface) error {
-			_, err := pb.NewGroupServiceClient(cc).Switchover(ctx, &pb.SwitchoverRequest{Reason: "demo"})
-			return err
-		})
-	})
+	return c.Await(ctx, "the switchover", func() error { return c.Switchover(ctx, "demo") })
 }

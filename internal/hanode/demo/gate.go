@@ -23,12 +23,9 @@ func (s *stream) runThroughGate(ctx context.Context, on func(received int)) erro
 	if err != nil {
 		return err
 	}
-	entry := s.c.hosts[0]
-	if entry == primary {
-		entry = s.c.hosts[1]
-	}
-	gate := "the gate of " + entry.id
-	url := "http://" + entry.nodeHTTP
+	entry := s.c.Others(primary)[0]
+	gate := "the gate of " + entry.ID
+	url := "http://" + entry.Gate
 	user := ""
 	if s.c.appGateURL != "" {
 		// The model server replays a user's response without delay.

@@ -8,6 +8,8 @@ import (
 	"net/http"
 	"sync"
 	"time"
+
+	"github.com/hastate/hastate/internal/hanode/launch"
 )
 
 // limit is the length at which the model servers pause the response. It is raised after each fault,
@@ -45,7 +47,7 @@ func (l *limit) heldUntil(index int) time.Time {
 // allow lets the response grow to this many tokens.
 func (c *cluster) allow(ctx context.Context, tokens int) error {
 	c.limit.raise(tokens)
-	for _, h := range c.hosts {
+	for _, h := range c.Hosts {
 		if err := c.sendLimit(ctx, h); err != nil {
 			return err
 		}
@@ -54,9 +56,9 @@ func (c *cluster) allow(ctx context.Context, tokens int) error {
 }
 
 // sendLimit gives the current limit to a host's model server, unless that has exited.
-func (c *cluster) sendLimit(ctx context.Context, h *host) error {
-	return c.poll(ctx, "the model server of "+h.id, func() error {
-		if !h.model.Running() {
+func (c *cluster) sendLimit(ctx context.Context, h *launch.Host) error {
+	return c.Await(ctx, "the model server of "+h.ID, func() error {
+		if !h.Model.Running() {
 			return nil
 		}
 		// The status is ignored: an older --textserver cannot pause, and runs without a limit.
@@ -66,8 +68,8 @@ func (c *cluster) sendLimit(ctx context.Context, h *host) error {
 }
 
 // postFault calls a fault route of a host's model server, and returns the HTTP status.
-func (c *cluster) postFault(ctx context.Context, h *host, fault string) (int, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+h.http+"/fault/"+fault, nil)
+func (c *cluster) postFault(ctx context.Context, h *launch.Host, fault string) (int, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+h.ModelHTTP+"/fault/"+fault, nil)
 	if err != nil {
 		return 0, err
 	}

@@ -61,7 +61,7 @@ func (s *stream) run(ctx context.Context, on func(received int)) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // ends the watch
 	var err error
-	s.updates, err = s.c.client.WatchPrimary(ctx, "")
+	s.updates, err = s.c.Client.WatchPrimary(ctx, "")
 	if err != nil {
 		return err
 	}
