@@ -14,8 +14,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/proc"
+	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/testutil/gguf"
 )
 
@@ -67,7 +67,7 @@ type balanceRun struct {
 // Balance compares balance: spread with the primary alone and with HAProxy. dir is an empty directory.
 func Balance(ctx context.Context, o Options, dir string, b BalanceOptions) (map[string]Served, error) {
 	r := &balanceRun{load: workload{conversations: 48, turns: 10, system: 2000, first: 4000, later: 200}, found: map[string]Served{}}
-	server := func(h *host) []string { return append(slices.Clone(o.Model), h.web, "{name}-{version}") }
+	server := func(h *host) []string { return append(slices.Clone(o.Model), h.ModelHTTP, "{name}-{version}") }
 	if b.LlamaServer != "" {
 		model := filepath.Join(dir, "model.gguf")
 		if err := os.WriteFile(model, gguf.Tiny(1), 0o600); err != nil {
@@ -75,7 +75,7 @@ func Balance(ctx context.Context, o Options, dir string, b BalanceOptions) (map[
 		}
 		r.load = workload{conversations: 6, turns: 8, system: 100, first: 300, later: 40}
 		server = func(h *host) []string {
-			ip, port, _ := net.SplitHostPort(h.web) // start has joined them
+			ip, port, _ := net.SplitHostPort(h.ModelHTTP) // start has joined them
 			return []string{
 				b.LlamaServer, "--model", model, "--alias", "{name}-{version}", "--host", ip, "--port", port,
 				"--metrics", "--threads", "1", "--parallel", "4", "--ctx-size", "8192",
@@ -92,7 +92,7 @@ func Balance(ctx context.Context, o Options, dir string, b BalanceOptions) (map[
 			"{path: /fair, strip_path: true, balance: spread, client: {key: 'header:X-Client', concurrent: 1000}}]",
 		instance: func(c *cluster, h *host) []string {
 			return append([]string{
-				"--instance-kind", kind, "--instance-target", "http://" + h.web, "--instance-version", "chat:v1", "--",
+				"--instance-kind", kind, "--instance-target", "http://" + h.ModelHTTP, "--instance-version", "chat:v1", "--",
 				"sh", "-c", `echo $$ >"$0" && exec "$@"`, c.pidFile(h),
 			}, server(h)...)
 		},
@@ -132,11 +132,11 @@ func only(address string) func() string { return func() string { return "http://
 // gates picks a random gate for each request.
 func (r *balanceRun) gates(route string) func() string {
 	return func() string {
-		h := r.hosts[rand.N(hosts)] //nolint:gosec // not a secret
+		h := r.Hosts[rand.N(hosts)] //nolint:gosec // not a secret
 		if h == r.avoided.Load() {
 			h = r.survivor(h)
 		}
-		return "http://" + h.role + route
+		return "http://" + h.Gate + route
 	}
 }
 
@@ -149,8 +149,8 @@ func (r *balanceRun) startHAProxy(program string) (*proc.Process, error) {
 	config, path := []byte(haproxyDefaults), filepath.Join(r.dir, "haproxy.cfg")
 	for address, algorithm := range map[string]string{r.leastconn: "leastconn", r.hashed: "hdr(X-Conversation)"} {
 		config = fmt.Appendf(config, "listen %s\n  bind %[1]s\n  balance %s\n", address, algorithm)
-		for _, h := range r.hosts {
-			config = fmt.Appendf(config, "  server %s %s\n", h.id, h.web)
+		for _, h := range r.Hosts {
+			config = fmt.Appendf(config, "  server %s %s\n", h.ID, h.ModelHTTP)
 		}
 	}
 	if err := os.WriteFile(path, config, 0o600); err != nil {

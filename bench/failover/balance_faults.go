@@ -62,14 +62,14 @@ func (r *balanceRun) hang(ctx context.Context, h *host) error {
 	if err != nil {
 		return err
 	}
-	signal := func(s syscall.Signal) error { return errors.Join(syscall.Kill(pid, s), h.node.Signal(s)) }
+	signal := func(s syscall.Signal) error { return errors.Join(syscall.Kill(pid, s), h.Node.Signal(s)) }
 	return errors.Join(signal(syscall.SIGSTOP), retry.Sleep(ctx, hangTime), signal(syscall.SIGCONT))
 }
 
 func (r *balanceRun) restartAll(ctx context.Context, _ *host) error {
-	for _, h := range r.hosts {
+	for _, h := range r.Hosts {
 		r.avoided.Store(h)
-		if err := errors.Join(h.node.Stop(roundTimeout), r.repair(ctx)); err != nil {
+		if err := errors.Join(h.Node.Stop(roundTimeout), r.repair(ctx)); err != nil {
 			return err
 		}
 	}
@@ -83,8 +83,8 @@ func chatVersion(n int) *pb.ModelRef {
 func (r *balanceRun) registerVersions(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, roundTimeout)
 	defer cancel()
-	return poll(ctx, "the group to require its version", func() error {
-		return r.client.Call(ctx, client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) error {
+	return r.Await(ctx, "the group to require its version", func() error {
+		return r.Client.Call(ctx, client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) error {
 			for n := 1; n <= 2; n++ {
 				if _, err := pb.NewModelServiceClient(cc).Register(ctx, &pb.RegisterRequest{Model: &pb.ModelVersion{Ref: chatVersion(n)}}); err != nil {
 					return err
@@ -98,9 +98,9 @@ func (r *balanceRun) registerVersions(ctx context.Context) error {
 
 func (r *balanceRun) rollOut(ctx context.Context, _ *host) error {
 	started := false
-	return poll(ctx, "the rollout", func() error {
+	return r.Await(ctx, "the rollout", func() error {
 		var state *pb.GetRolloutResponse
-		err := r.client.Call(ctx, client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) (err error) {
+		err := r.Client.Call(ctx, client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) (err error) {
 			models := pb.NewModelServiceClient(cc)
 			if state, err = models.GetRollout(ctx, &pb.GetRolloutRequest{}); !started && state.GetRollout() == nil {
 				_, err = models.StartRollout(ctx, &pb.StartRolloutRequest{Target: chatVersion(2)})

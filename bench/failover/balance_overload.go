@@ -31,9 +31,9 @@ func (r *balanceRun) overload(ctx context.Context, slots, promptTokens int) erro
 	other.tokens = func() int { return 2 }
 	batch.tokens = func() int { return responseTokens + rand.N(responseTokens) } //nolint:gosec // not a secret
 	gates := r.gates("/fair")
-	for _, h := range r.hosts { // the first request of a server and of a gate is slow
-		other.run(ctx, only(h.web), func(n int) bool { return n < 1 })
-		other.run(ctx, only(h.role+"/fair"), func(n int) bool { return n < 1 })
+	for _, h := range r.Hosts { // the first request of a server and of a gate is slow
+		other.run(ctx, only(h.ModelHTTP), func(n int) bool { return n < 1 })
+		other.run(ctx, only(h.Gate+"/fair"), func(n int) bool { return n < 1 })
 	}
 	r.record(OverloadIdle, other.run(ctx, gates, func(n int) bool { return n < 10 }))
 

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/proc"
+	"github.com/hastate/hastate/internal/hanode/launch"
 )
 
 const (
@@ -50,21 +51,20 @@ func StartScriptedVLLM(ctx context.Context, env, rig, dir string, overrides ...s
 		return nil, fmt.Errorf("write the scripted model: %w: %s", err, out)
 	}
 	args := []string{filepath.Join(v.rig, "forkserver.py"), "listen", filepath.Join(dir, "socket"), "scripted_vllm.launch"}
-	if v.forks, err = proc.Start(proc.Spec{Name: "fork server", Path: v.python, Env: variables, Args: args}); err != nil {
+	var processes launch.Processes
+	if v.forks, err = processes.Start(proc.Spec{Name: "fork server", Path: v.python, Env: variables, Args: args}); err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, importTimeout)
 	defer cancel()
-	err = poll(ctx, "the import of vLLM", func() error {
-		if !v.forks.Running() {
-			return fmt.Errorf("%w: %s", errGivenUp, v.forks.Tail())
-		} else if !strings.Contains(v.forks.Tail(), "listening") {
-			return errors.New(v.forks.Tail())
+	err = processes.Await(ctx, "the import of vLLM", func() error {
+		if !strings.Contains(v.forks.Tail(), "listening") {
+			return errors.New("it does not listen yet")
 		}
 		return nil
 	})
 	if err != nil {
-		return nil, errors.Join(err, v.Stop())
+		return nil, errors.Join(fmt.Errorf("%w%s", err, processes.Logs(launch.AllLines)), v.Stop())
 	}
 	return v, nil
 }
@@ -74,7 +74,7 @@ func (v *ScriptedVLLM) Stop() error { return v.forks.Kill() }
 
 // command starts a host's server.
 func (v *ScriptedVLLM) command(h *host, dir string) []string {
-	return v.Command(h.web, dir, "{name}-{version}")
+	return v.Command(h.ModelHTTP, dir, "{name}-{version}")
 }
 
 // Command starts a server at address, which writes its pid to dir/pid.

@@ -10,11 +10,7 @@ import (
 	"slices"
 	"syscall"
 
-	"google.golang.org/grpc"
-
-	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/base/clock"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // fault is one way to break the cluster.
@@ -29,38 +25,33 @@ type fault struct {
 var cases = map[string]fault{
 	// The model server alone: the node beside it notices.
 	"model-killed": {anywhere, func(ctx context.Context, c *cluster) error {
-		return c.atPrimary(ctx, func(h *host) error { return h.model.Signal(syscall.SIGKILL) })
+		return c.atPrimary(ctx, func(h *host) error { return h.Model.Signal(syscall.SIGKILL) })
 	}, moved},
 	// The node alone: its model server has to stop by itself, and the lease to pass.
 	"node-killed": {anywhere, func(ctx context.Context, c *cluster) error {
-		return c.atPrimary(ctx, func(h *host) error { return h.node.Signal(syscall.SIGKILL) })
+		return c.atPrimary(ctx, func(h *host) error { return h.Node.Signal(syscall.SIGKILL) })
 	}, moved},
 	// All that a host has, which also leads.
 	"host-lost": {leaderAtPrimary, func(ctx context.Context, c *cluster) error { return c.atPrimary(ctx, signal(syscall.SIGKILL)) }, moved},
 	"host-hung": {leaderAtPrimary, func(ctx context.Context, c *cluster) error { return c.atPrimary(ctx, signal(syscall.SIGSTOP)) }, moved},
 	// The primary stays where it is.
 	"leader-lost": {leaderElsewhere, func(ctx context.Context, c *cluster) error {
-		leader, err := c.leader(ctx)
+		leader, err := c.Leader(ctx)
 		if err != nil {
 			return err
 		}
-		return leader.node.Signal(syscall.SIGKILL)
+		return leader.Node.Signal(syscall.SIGKILL)
 	}, written},
 	"switchover": {anywhere, switchover, switched},
 }
 
-func switchover(ctx context.Context, c *cluster) error {
-	return c.client.Call(ctx, client.Once, func(ctx context.Context, cc grpc.ClientConnInterface) error {
-		_, err := pb.NewGroupServiceClient(cc).Switchover(ctx, &pb.SwitchoverRequest{Reason: "bench"})
-		return err
-	})
-}
+func switchover(ctx context.Context, c *cluster) error { return c.Switchover(ctx, "bench") }
 
 // Cases are the names of what can be broken.
 func Cases() []string { return slices.Sorted(maps.Keys(cases)) }
 
 func signal(sig syscall.Signal) func(h *host) error {
-	return func(h *host) error { return errors.Join(h.node.Signal(sig), h.model.Signal(sig)) }
+	return func(h *host) error { return errors.Join(h.Node.Signal(sig), h.Model.Signal(sig)) }
 }
 
 func anywhere(context.Context, *cluster) error { return nil }
@@ -79,7 +70,7 @@ func leaderAtPrimary(ctx context.Context, c *cluster) error {
 	if err != nil {
 		return err
 	}
-	return c.lead(ctx, p)
+	return c.MoveLeader(ctx, p)
 }
 
 func leaderElsewhere(ctx context.Context, c *cluster) error {
@@ -87,26 +78,7 @@ func leaderElsewhere(ctx context.Context, c *cluster) error {
 	if err != nil {
 		return err
 	}
-	l, err := c.leader(ctx)
-	if err != nil || l != p {
-		return err
-	}
-	return c.lead(ctx, c.hosts[(slices.Index(c.hosts, p)+1)%len(c.hosts)])
-}
-
-// lead moves leadership to a host.
-func (c *cluster) lead(ctx context.Context, to *host) error {
-	return poll(ctx, "leadership at "+to.id, func() error {
-		l, err := c.leader(ctx)
-		if err != nil || l == to {
-			return err
-		}
-		err = c.client.Call(ctx, client.Once, func(ctx context.Context, cc grpc.ClientConnInterface) error {
-			_, err := pb.NewClusterServiceClient(cc).TransferLeadership(ctx, &pb.TransferLeadershipRequest{To: to.id})
-			return err
-		})
-		return errors.Join(fmt.Errorf("%s leads", l.id), err)
-	})
+	return c.MoveLeader(ctx, c.Others(p)...)
 }
 
 // moved waits for another primary.
@@ -143,9 +115,9 @@ func written(ctx context.Context, c *cluster, m *measured, began clock.Instant) 
 		return Round{}, err
 	}
 	r := Round{ServedMs: ms(clock.Boot{}.Now().Sub(began))}
-	p, err := c.waitServing(ctx)
-	if err == nil && p.Epoch != m.before {
-		err = fmt.Errorf("the loss of the Raft leader moved the primary: epoch %d, before %d", p.Epoch, m.before)
+	_, epoch, err := c.AwaitPrimary(ctx, 0)
+	if err == nil && epoch != m.before {
+		err = fmt.Errorf("the loss of the Raft leader moved the primary: epoch %d, before %d", epoch, m.before)
 	}
 	return r, err
 }

@@ -114,11 +114,12 @@ func Run(ctx context.Context, o Options) (found Found, err error) {
 	if err != nil {
 		return found, fmt.Errorf("a folder for the data: %w", err)
 	}
+	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	c, err := start(ctx, o, dir)
-	defer func() { err = errors.Join(err, c.stop(), os.RemoveAll(dir)) }()
 	if err != nil {
-		return found, fmt.Errorf("start the cluster: %w%s", err, c.tails())
+		return found, err
 	}
+	defer func() { err = errors.Join(err, c.stop()) }()
 	probes := c.probe(ctx, probeEvery)
 	for range o.Rounds {
 		r, err := c.round(ctx, how)
@@ -141,7 +142,7 @@ func (c *cluster) round(ctx context.Context, how fault) (Round, error) {
 	if err := how.prepare(ctx, c); err != nil {
 		return Round{}, fmt.Errorf("prepare: %w", err)
 	}
-	before, err := c.waitServing(ctx)
+	_, before, err := c.AwaitPrimary(ctx, 0)
 	if err != nil {
 		return Round{}, err
 	}
@@ -149,7 +150,7 @@ func (c *cluster) round(ctx context.Context, how fault) (Round, error) {
 	if err := retry.Sleep(ctx, rand.N(time.Second)); err != nil { //nolint:gosec // not a secret
 		return Round{}, err
 	}
-	m := c.measure(ctx, before.Epoch)
+	m := c.measure(ctx, before)
 	defer m.stop()
 	if err := m.awaitAnswer(ctx); err != nil { // clients are served when it breaks
 		return Round{}, err

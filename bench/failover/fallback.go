@@ -16,7 +16,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/base/proc"
 )
 
 // arrivalInterval is the time between two new requests on one route.
@@ -29,11 +28,9 @@ func Fallback(ctx context.Context, o Options, dir string) (all []Comparison, err
 	g := gated{
 		routes: fmt.Sprintf("[{path: %s, strip_path: true, fallback: [standby]}, {path: %s, strip_path: true}]", withPath, withoutPath),
 		instance: func(_ *cluster, h *host) []string {
-			return []string{"--instance-kind", "tcp", "--instance-target", h.web, "--instance-address", h.web, "--instance-fence", "gate"}
+			return []string{"--instance-kind", "tcp", "--instance-target", h.ModelHTTP, "--instance-address", h.ModelHTTP, "--instance-fence", "gate"}
 		},
-		server: func(h *host) proc.Spec {
-			return proc.Spec{Name: "model server of " + h.id, Path: o.Model[0], Args: append(slices.Clone(o.Model[1:]), h.web)}
-		},
+		server: func(h *host) []string { return append(slices.Clone(o.Model), h.ModelHTTP) },
 	}
 	err = withGates(ctx, o, dir, g, func(c *cluster) error {
 		for _, name := range []string{"host-lost", "host-hung"} {
@@ -58,15 +55,11 @@ func (c *cluster) fallbackRound(ctx context.Context, how fault) (with, without t
 	if err := how.prepare(ctx, c); err != nil {
 		return 0, 0, err
 	}
-	before, err := c.waitServing(ctx)
+	primary, before, err := c.AwaitPrimary(ctx, 0)
 	if err != nil {
 		return 0, 0, err
 	}
-	primary, err := c.primary(ctx)
-	if err != nil {
-		return 0, 0, err
-	}
-	entry, epoch := c.survivor(primary), strconv.FormatUint(before.Epoch, 10)
+	entry, epoch := c.survivor(primary), strconv.FormatUint(before, 10)
 	// The fault comes at any time between two renewals.
 	if err := retry.Sleep(ctx, time.Second/2+rand.N(time.Second/2)); err != nil { //nolint:gosec // not a secret
 		return 0, 0, err

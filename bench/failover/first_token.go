@@ -58,9 +58,9 @@ func FirstToken(ctx context.Context, o Options, dir string, prefill time.Duratio
 	g := gated{
 		routes: fmt.Sprintf("[{path: %s, strip_path: true, resume: any, warm: true}, {path: %s, strip_path: true, resume: any}]", withPath, withoutPath),
 		instance: func(c *cluster, h *host) []string {
-			ip, port, _ := net.SplitHostPort(h.web) // start has joined them
+			ip, port, _ := net.SplitHostPort(h.ModelHTTP) // start has joined them
 			return []string{
-				"--instance-kind", "llamacpp", "--instance-target", "http://" + h.web, "--",
+				"--instance-kind", "llamacpp", "--instance-target", "http://" + h.ModelHTTP, "--",
 				"sh", "-c", `echo $$ >"$0" && exec "$@"`, c.pidFile(h),
 				o.Model[0], "--model", model, "--host", ip, "--port", port, "--metrics", "--threads", "1", "--ctx-size", "8192",
 			}
@@ -163,7 +163,7 @@ func (c *cluster) converse(ctx context.Context, name, route string, found *Warmi
 	} else {
 		err = c.killServer(primary)
 		// The node takes repeated kills for a crash loop, and would wait minutes to restart the server.
-		defer func() { _ = primary.node.Signal(syscall.SIGUSR1) }() // the next repair notices a lost node
+		defer func() { _ = primary.Node.Signal(syscall.SIGUSR1) }() // the next repair notices a lost node
 	}
 	if err != nil {
 		return 0, err
@@ -187,7 +187,7 @@ func randomPrompt(tokens int) string {
 	return strings.Join(words, " ")
 }
 
-func (c *cluster) pidFile(h *host) string { return filepath.Join(c.dir, h.id+".pid") }
+func (c *cluster) pidFile(h *host) string { return filepath.Join(c.dir, h.ID+".pid") }
 
 // serverPID returns the process ID of the llama-server that a host's node has started.
 func (c *cluster) serverPID(h *host) (int, error) {
@@ -208,7 +208,7 @@ func (c *cluster) killServer(h *host) error {
 
 // serverCPU returns the processor time used so far by the primary's server, and by the others together.
 func (c *cluster) serverCPU(primary *host) (own, others time.Duration, err error) {
-	for _, h := range c.hosts {
+	for _, h := range c.Hosts {
 		pid, err := c.serverPID(h)
 		if err != nil {
 			return 0, 0, err

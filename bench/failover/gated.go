@@ -15,18 +15,16 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-
-	"github.com/hastate/hastate/internal/base/proc"
 )
 
-// gated describes a cluster whose clients use the gates. Each gate listens on its host's role port.
+// gated describes a cluster whose clients use the gates.
 type gated struct {
 	// routes is gate.routes in YAML. A feature is on under withPath and off under withoutPath.
 	routes string
 	// instance returns the flags that attach a host's model server.
 	instance func(c *cluster, h *host) []string
-	// server describes a host's model server. It is nil if the node starts the server itself.
-	server func(h *host) proc.Spec
+	// server is the command of a host's model server. It is nil if the node starts the server itself.
+	server func(h *host) []string
 }
 
 // The prefixes of the two routes that are compared.
@@ -58,11 +56,11 @@ func withGates(ctx context.Context, o Options, dir string, g gated, measure func
 	unix.Sync() // earlier writes, such as a build, must not delay the log
 	o.gated = &g
 	c, err := start(ctx, o, dir)
-	defer func() { err = errors.Join(err, c.stop()) }()
-	if err == nil {
-		err = measure(c)
-	}
 	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, c.stop()) }()
+	if err := measure(c); err != nil {
 		return fmt.Errorf("%w%s", err, c.tails())
 	}
 	return nil
@@ -72,12 +70,12 @@ func gateConfig(dir string) string { return filepath.Join(dir, "hanode.yaml") }
 
 // survivor returns a host that is not the primary's, for the client's gate.
 func (c *cluster) survivor(primary *host) *host {
-	return c.hosts[(slices.Index(c.hosts, primary)+1)%len(c.hosts)]
+	return c.Hosts[(slices.Index(c.Hosts, primary)+1)%len(c.Hosts)]
 }
 
 // complete sends a completion request to a route of a host's gate. Any status but 200 is an error.
 func (c *cluster) complete(ctx context.Context, h *host, route, body string) (*http.Response, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+h.role+route+"/v1/completions", strings.NewReader(body))
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+h.Gate+route+"/v1/completions", strings.NewReader(body))
 	if err != nil {
 		return nil, err
 	}
@@ -88,7 +86,7 @@ func (c *cluster) complete(ctx context.Context, h *host, route, body string) (*h
 	}
 	if res.StatusCode != http.StatusOK {
 		text, _ := io.ReadAll(io.LimitReader(res.Body, maxAnswer)) // only for the error
-		return nil, errors.Join(fmt.Errorf("the gate of %s responded %s: %s", h.id, res.Status, text), res.Body.Close())
+		return nil, errors.Join(fmt.Errorf("the gate of %s responded %s: %s", h.ID, res.Status, text), res.Body.Close())
 	}
 	return res, nil
 }

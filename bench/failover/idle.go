@@ -39,11 +39,12 @@ func MeasureIdle(ctx context.Context, o Options, d time.Duration) (idle Idle, er
 	if err != nil {
 		return idle, fmt.Errorf("a folder for the data: %w", err)
 	}
+	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	c, err := start(ctx, o, dir)
-	defer func() { err = errors.Join(err, c.stop(), os.RemoveAll(dir)) }()
 	if err != nil {
-		return idle, fmt.Errorf("start the cluster: %w%s", err, c.tails())
+		return idle, err
 	}
+	defer func() { err = errors.Join(err, c.stop()) }()
 	if err := retry.Sleep(ctx, settle); err != nil {
 		return idle, err
 	}
@@ -60,8 +61,8 @@ func MeasureIdle(ctx context.Context, o Options, d time.Duration) (idle Idle, er
 		return idle, err
 	}
 	took := time.Since(begun).Seconds()
-	for i, h := range c.hosts {
-		rss, err := system.ResidentMiB(h.node.Pid())
+	for i, h := range c.Hosts {
+		rss, err := system.ResidentMiB(h.Node.Pid())
 		if err != nil {
 			return idle, err
 		}
@@ -74,10 +75,10 @@ func MeasureIdle(ctx context.Context, o Options, d time.Duration) (idle Idle, er
 
 // cost is the processor time of each node, and the flushes of the disk that dir is on.
 func (c *cluster) cost(dir string) (cpu []time.Duration, flushes uint64, err error) {
-	for _, h := range c.hosts {
-		used, err := system.CPUOf(h.node.Pid())
+	for _, h := range c.Hosts {
+		used, err := system.CPUOf(h.Node.Pid())
 		if err != nil {
-			return nil, 0, fmt.Errorf("%s: %w", h.node.Spec.Name, err)
+			return nil, 0, fmt.Errorf("%s: %w", h.Node.Spec.Name, err)
 		}
 		cpu = append(cpu, used)
 	}

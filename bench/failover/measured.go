@@ -56,7 +56,7 @@ func (c *cluster) measure(ctx context.Context, before uint64) *measured {
 	m := &measured{before: before, answered: make(chan seen, 1), told: make(chan seen, 1), served: make(chan seen, 1)}
 	var all sync.WaitGroup
 	m.stop = func() { cancel(); all.Wait() }
-	primaries, err := c.client.WatchPrimary(ctx, "")
+	primaries, err := c.Client.WatchPrimary(ctx, "")
 	if err != nil {
 		return m // the waits for it end with their own deadline
 	}
@@ -217,12 +217,12 @@ func ask(ctx context.Context, web *http.Client, address string) (a model.Answer,
 func (c *cluster) probe(ctx context.Context, every time.Duration) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var all sync.WaitGroup
-	for _, h := range c.hosts {
+	for _, h := range c.Hosts {
 		all.Go(func() {
 			web := newWeb()
 			defer web.CloseIdleConnections()
 			for retry.Sleep(ctx, every) == nil {
-				_, _ = ask(ctx, web, h.web) // its own record says what it did
+				_, _ = ask(ctx, web, h.ModelHTTP) // its own record says what it did
 			}
 		})
 	}

@@ -73,7 +73,7 @@ func Saturate(ctx context.Context, o Options, timings []Timing, d time.Duration)
 			defer func() { _ = s.stop() }() // what it has printed is of no use any more
 		}
 		if err != nil {
-			return found, fmt.Errorf("start the cluster for %v: %w", t, err)
+			return found, fmt.Errorf("%v: %w", t, err)
 		}
 	}
 	if err := retry.Sleep(ctx, startUp); err != nil {
@@ -137,10 +137,10 @@ func newSaturated(ctx context.Context, o Options, t Timing, dir string) (*satura
 		return nil, err
 	}
 	c, err := start(ctx, o, own)
-	s := &saturated{cluster: c, timing: t, probes: func() {}}
 	if err != nil {
-		return s, fmt.Errorf("%w%s", err, c.tails())
+		return nil, err
 	}
+	s := &saturated{cluster: c, timing: t, probes: func() {}}
 	if o.Lease != 0 { // it is that of the next epoch
 		if err := switchover(ctx, c); err != nil {
 			return s, err
@@ -152,11 +152,11 @@ func newSaturated(ctx context.Context, o Options, t Timing, dir string) (*satura
 
 // startEnded starts what has ended by itself.
 func (s *saturated) startEnded() {
-	for _, h := range s.hosts {
-		if !h.node.Running() && s.startNode(h) == nil {
+	for _, h := range s.Hosts {
+		if !h.Node.Running() && s.startNode(h) == nil {
 			s.ended++
 		}
-		if !h.model.Running() && s.startModel(h) == nil {
+		if !h.Model.Running() && s.startModel(h) == nil {
 			s.ended++
 		}
 	}
@@ -166,19 +166,19 @@ func (s *saturated) startEnded() {
 func (s *saturated) look(ctx context.Context) (glance, error) {
 	ctx, cancel := context.WithTimeout(ctx, roundTimeout)
 	defer cancel()
-	if err := poll(ctx, "the cluster to be whole", func() error { return s.whole(ctx) }); err != nil {
+	if err := s.Await(ctx, "the cluster to be whole", func() error { return s.whole(ctx) }); err != nil {
 		return glance{}, err
 	}
-	p, err := s.waitServing(ctx)
+	_, epoch, err := s.AwaitPrimary(ctx, 0)
 	if err != nil {
 		return glance{}, err
 	}
-	h, err := s.leader(ctx)
+	h, err := s.Leader(ctx)
 	if err != nil {
 		return glance{}, err
 	}
-	status, err := s.status(ctx, h)
-	return glance{p.Epoch, status.GetHeader().GetTerm()}, err
+	status, err := s.Status(ctx, h)
+	return glance{epoch, status.GetHeader().GetTerm()}, err
 }
 
 // outcome reads the history since before.
@@ -196,7 +196,7 @@ func (s *saturated) outcome(ctx context.Context, out *Saturated) error {
 	}
 	out.Elections = now.term - s.before.term
 	var history []*pb.Transition // newest first
-	err = s.client.Call(ctx, client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) error {
+	err = s.Client.Call(ctx, client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) error {
 		reply, err := pb.NewGroupServiceClient(cc).History(ctx, &pb.HistoryRequest{Limit: maxHistory})
 		history = reply.GetTransitions()
 		return err

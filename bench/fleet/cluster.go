@@ -16,6 +16,7 @@ import (
 
 	"github.com/hastate/hastate/bench/initdir"
 	"github.com/hastate/hastate/internal/base/proc"
+	"github.com/hastate/hastate/internal/hanode/launch"
 )
 
 const (
@@ -33,6 +34,7 @@ type host struct {
 
 type cluster struct {
 	Options
+	procs  launch.Processes
 	dir    initdir.Dir
 	hosts  []*host
 	client *http.Client
@@ -69,7 +71,7 @@ func (c *cluster) start(ctx context.Context) (seconds float64, err error) {
 	}
 	c.client = &http.Client{Timeout: time.Minute, Transport: &http.Transport{TLSClientConfig: c.dir.Admin, MaxIdleConnsPerHost: 256}}
 	run := func(list *[]*proc.Process, program string, args ...string) {
-		p, startErr := proc.Start(proc.Spec{Name: program, Path: filepath.Join(c.Bin, program), Args: args})
+		p, startErr := c.procs.Start(proc.Spec{Name: program, Path: filepath.Join(c.Bin, program), Args: args})
 		if err = errors.Join(err, startErr); startErr == nil {
 			*list = append(*list, p)
 		}
@@ -92,14 +94,7 @@ func (c *cluster) start(ctx context.Context) (seconds float64, err error) {
 	return c.awaitServing(ctx, began)
 }
 
-func (c *cluster) stop() (err error) {
-	for _, h := range c.hosts {
-		for _, p := range append(h.nodes, h.servers...) {
-			err = errors.Join(err, p.Kill())
-		}
-	}
-	return errors.Join(err, os.RemoveAll(c.Dir))
-}
+func (c *cluster) stop() error { return errors.Join(c.procs.Kill(), os.RemoveAll(c.Dir)) }
 
 // getAll joins the responses of the nodes' HTTP ports, from each host's node number first on.
 func (c *cluster) getAll(ctx context.Context, path string, first int) (string, error) {

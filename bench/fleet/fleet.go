@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/hanode/launch"
 )
 
 // Options describe one run.
@@ -52,7 +53,7 @@ type Result struct {
 
 // Run starts a cluster, measures it, and freezes its voters and then one host. It fails if any request does.
 func Run(ctx context.Context, o Options) (r Result, err error) {
-	c := &cluster{Options: o}
+	c := &cluster{Options: o, procs: launch.Processes{PollInterval: time.Second}}
 	if c.Dir, err = os.MkdirTemp(o.Dir, "hastate-fleet-"); err != nil {
 		return r, err
 	}

@@ -16,17 +16,18 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 )
 
+// logLines is how much of each process's output an error shows. A fleet has many.
+const logLines = 3
+
 // awaitServing returns the seconds from began until all nodes are ready, status shows all servers in the pool, and
 // each host's gate has served a request.
 func (c *cluster) awaitServing(ctx context.Context, began time.Time) (float64, error) {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
-	for {
-		err := c.checkServing(ctx)
-		if err == nil || retry.Sleep(ctx, time.Second) != nil {
-			return time.Since(began).Seconds(), err
-		}
+	if err := c.procs.Await(ctx, "all servers to serve", func() error { return c.checkServing(ctx) }); err != nil {
+		return 0, fmt.Errorf("%w%s", err, c.procs.Logs(logLines))
 	}
+	return time.Since(began).Seconds(), nil
 }
 
 func (c *cluster) checkServing(ctx context.Context) error {

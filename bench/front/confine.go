@@ -20,7 +20,7 @@ func (r *Rig) Confine(f *Front) error {
 	}
 	others := fmt.Sprint("1-", runtime.NumCPU()-1)
 	err := confine(os.Getpid(), others)
-	for _, p := range r.procs {
+	for _, p := range r.procs.All() {
 		cores := others
 		if slices.Contains(f.procs, p) {
 			cores = "0"

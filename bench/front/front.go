@@ -21,11 +21,12 @@ import (
 	"github.com/hastate/hastate/bench/routers"
 	"github.com/hastate/hastate/bench/system"
 	"github.com/hastate/hastate/internal/base/proc"
+	"github.com/hastate/hastate/internal/hanode/launch"
 )
 
 const (
-	// startTimeout bounds how long a front may take until it answers, tick is between two looks.
-	startTimeout, tick = time.Minute, 20 * time.Millisecond
+	// startTimeout bounds how long a front may take until it answers.
+	startTimeout = time.Minute
 	// stopTimeout is for processes that end their workers themselves.
 	stopTimeout = 5 * time.Second
 )
@@ -90,7 +91,7 @@ type Rig struct {
 	// first is the gate beside the engine, cluster where its node is reached by others.
 	first   *Front
 	cluster string
-	procs   []*proc.Process
+	procs   launch.Processes
 }
 
 // StartEngine starts the engine: this program itself.
@@ -128,13 +129,13 @@ func (r *Rig) Start(ctx context.Context, name string) (*Front, error) {
 			if r.cert != "" {
 				instance = []string{"--instance-kind", "http", "--instance-target", "https://" + r.engine + smallPath, "--instance-ca", r.cert, "--instance-server-name", serverName}
 			}
-			if err = r.node(r.first, "n1", append(instance, "--bootstrap-expect", "1", "--instance-address", r.engine, "--instance-demote", "/bin/true")...); err != nil {
+			if err = r.node(r.first, "n1", append(instance, "--instance-address", r.engine, "--instance-demote", "/bin/true")...); err != nil {
 				return nil, err
 			}
 		}
 		if f = r.first; name == TwoGates {
 			f = &Front{Name: name, client: r.client}
-			err = r.node(f, "n2", "--replica", "--join", r.cluster)
+			err = r.node(f, "n2", "--replica")
 			f.Profiles, f.procs = append(f.Profiles, r.first.Profiles...), append(f.procs, r.first.procs...)
 		}
 	case Init, Witness, AppGate:
@@ -163,7 +164,7 @@ func (r *Rig) Start(ctx context.Context, name string) (*Front, error) {
 // Stop ends all processes and waits for them.
 func (r *Rig) Stop() error {
 	var errs []error
-	for _, p := range r.procs {
+	for _, p := range r.procs.All() {
 		if p.Running() {
 			errs = append(errs, p.Stop(stopTimeout))
 		}
@@ -181,17 +182,17 @@ func (r *Rig) node(f *Front, id string, more ...string) error {
 		r.cluster = at[0]
 	}
 	f.Address = at[1]
-	args := []string{"run", "--node-id", id, "--data-dir", filepath.Join(r.Dir, id), "--listen", at[0], "--gate-listen", at[1], "--nice", "0"}
+	h := launch.Host{ID: id, DataDir: filepath.Join(r.Dir, id), Founders: []string{r.cluster}, GRPC: at[0], Gate: at[1]}
+	args := []string{"--nice", "0"}
 	if r.cert != "" {
 		args = append(args, "--gate-tls-cert", r.cert, "--gate-tls-key", keyOf(r.cert))
 	}
 	if r.PProf {
 		f.Profiles = at[2:]
-		args = append(args, "--pprof", "--http-listen", at[2])
-	} else {
-		args = append(args, "--http-listen", "")
+		h.HTTP = at[2]
+		args = append(args, "--pprof")
 	}
-	return r.run(f, r.Hanode, append(args, more...)...)
+	return r.run(f, r.Hanode, h.NodeSpec(append(args, more...)...).Args...)
 }
 
 // other starts a proxy that others have made, whose last argument is its configuration.
@@ -213,11 +214,11 @@ func (r *Rig) other(f *Front, config func(listen, engine, dir, cert string) stri
 }
 
 func (r *Rig) run(f *Front, path string, args ...string) error {
-	p, err := proc.Start(proc.Spec{Name: f.Name, Path: path, Args: args})
+	p, err := r.procs.Start(proc.Spec{Name: f.Name, Path: path, Args: args})
 	if err != nil {
 		return err
 	}
-	f.procs, r.procs = append(f.procs, p), append(r.procs, p)
+	f.procs = append(f.procs, p)
 	return nil
 }
 
@@ -225,31 +226,21 @@ func (r *Rig) run(f *Front, path string, args ...string) error {
 func (r *Rig) await(ctx context.Context, f *Front) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
-	look := time.NewTicker(tick)
-	defer look.Stop()
 	request := f.Chat()
 	if PlainOnly(f.Name) {
 		request = f.Predict(0)
 	}
-	for {
+	err := r.procs.Await(ctx, "an answer through "+f.Name, func() error {
 		conn, err := f.Dial(ctx)
-		if err == nil {
-			err = errors.Join(conn.Ask(request), conn.Close())
+		if err != nil {
+			return err
 		}
-		if err == nil {
-			return nil
-		}
-		for _, p := range f.procs {
-			if !p.Running() {
-				return fmt.Errorf("%s ended with exit code %d:\n%s", f.Name, p.ExitCode(), p.Tail())
-			}
-		}
-		select {
-		case <-look.C:
-		case <-ctx.Done():
-			return fmt.Errorf("%s does not answer: %w (last: %w)", f.Name, context.Cause(ctx), err)
-		}
+		return errors.Join(conn.Ask(request), conn.Close())
+	})
+	if err != nil {
+		return fmt.Errorf("%w%s", err, r.procs.Logs(launch.AllLines))
 	}
+	return nil
 }
 
 // CPU is the processor time that all between the client and the engine have used.

@@ -22,8 +22,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/hastate/hastate/bench/initdir"
-	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/proc"
+	"github.com/hastate/hastate/internal/hanode/launch"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -40,17 +40,12 @@ type host struct {
 	log     *os.File
 }
 
-func (h *host) boot() (err error) {
-	h.service.Name, h.service.Output = h.ip, h.log
-	h.process, err = proc.Start(h.service)
-	return err
-}
-
 // deployment is a running setup. It belongs to one goroutine at a time.
 type deployment struct {
 	setup
-	o   *Options
-	dir string
+	procs launch.Processes
+	o     *Options
+	dir   string
 	// controlled gives nodes the socket that injects disk and network faults.
 	controlled bool
 	// hosts are those with servers, then any with an application gate, then that of the proxy or witness.
@@ -60,6 +55,12 @@ type deployment struct {
 	clientEnv       []string
 	// admin is nil if the nodes use plaintext.
 	admin *tls.Config
+}
+
+func (d *deployment) boot(h *host) (err error) {
+	h.service.Name, h.service.Output = h.ip, h.log
+	h.process, err = d.procs.Start(h.service)
+	return err
 }
 
 func (d *deployment) file(h *host, suffix string) string { return filepath.Join(d.dir, h.ip+suffix) }
@@ -74,6 +75,7 @@ func (d *deployment) serverCommand(h *host) []string {
 
 // start returns when every server is ready. Call stop even if it fails.
 func (d *deployment) start(ctx context.Context) error {
+	d.procs.PollInterval = 4 * pollInterval
 	servers, err := proc.Addresses(2)
 	if err = errors.Join(err, os.MkdirAll(d.dir, 0o700)); err != nil {
 		return err
@@ -96,7 +98,7 @@ func (d *deployment) start(ctx context.Context) error {
 		if h.log, err = os.Create(d.file(h, ".log")); err != nil {
 			return err
 		}
-		if err := h.boot(); err != nil {
+		if err := d.boot(h); err != nil {
 			return err
 		}
 	}
@@ -105,18 +107,15 @@ func (d *deployment) start(ctx context.Context) error {
 }
 
 // waitReady waits for full redundancy. It returns the primary's host, or the first one without hastate.
-func (d *deployment) waitReady(ctx context.Context) (*host, error) {
-	for {
-		for _, h := range d.hosts {
-			if !h.process.Running() {
-				return nil, fmt.Errorf("%s exited: %s", h.service.Path, h.process.Tail())
-			}
-		}
-		primary, err := d.ready(ctx)
-		if err == nil || retry.Sleep(ctx, 4*pollInterval) != nil {
-			return primary, err
-		}
+func (d *deployment) waitReady(ctx context.Context) (primary *host, err error) {
+	err = d.procs.Await(ctx, "full redundancy", func() (err error) {
+		primary, err = d.ready(ctx)
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("%w%s", err, d.procs.Logs(launch.AllLines))
 	}
+	return primary, nil
 }
 
 func (d *deployment) ready(ctx context.Context) (*host, error) {
@@ -131,14 +130,14 @@ func (d *deployment) ready(ctx context.Context) (*host, error) {
 	if err != nil {
 		return nil, err
 	}
-	ready := slices.DeleteFunc(status.GetInstances(), func(i *pb.Instance) bool { return i.GetState() != pb.InstanceState_INSTANCE_STATE_READY })
+	ready := launch.CountReady(status.GetInstances())
 	for _, p := range status.GetPrimaries() {
 		i := slices.IndexFunc(d.nodes, func(h *host) bool { return h.ip == p.GetNodeId() })
-		if i >= 0 && len(ready) == 2 && p.GetPhase() == pb.GroupPhase_GROUP_PHASE_SERVING {
+		if i >= 0 && ready == 2 && p.GetPhase() == pb.GroupPhase_GROUP_PHASE_SERVING {
 			return d.nodes[i], nil
 		}
 	}
-	return nil, fmt.Errorf("no primary with a standby: %d servers are ready", len(ready))
+	return nil, fmt.Errorf("no primary with a standby: %d servers are ready", ready)
 }
 
 func (d *deployment) status(ctx context.Context) (*pb.StatusResponse, error) {

@@ -39,7 +39,7 @@ var Faults = []Fault{
 	{"server-killed", "Server killed", (*deployment).killServer, false},
 	{"engine-hung", "Engine hangs", (*deployment).hangEngine, false},
 	{"host-hung", "Host hangs", (*deployment).hangHost, false},
-	{proxyLost, "Proxy's host lost", func(d *deployment, ctx context.Context) error { return d.front().hang(ctx) }, false},
+	{proxyLost, "Proxy's host lost", func(d *deployment, ctx context.Context) error { return d.hang(ctx, d.front()) }, false},
 	{"slow-disks", "Slow disks", (*deployment).slowDisks, true},
 	{"quorum-lost", "Quorum lost", (*deployment).loseQuorum, true},
 	{"upgrade", "Proxy upgrade", (*deployment).upgrade, false},
@@ -55,7 +55,7 @@ func (d *deployment) killServer(ctx context.Context) error {
 
 func (d *deployment) restartServer(h *host) error {
 	if d.nodes == nil { // restart it at once, as a service manager would
-		return errors.Join(h.process.Kill(), h.boot())
+		return errors.Join(h.process.Kill(), d.boot(h))
 	}
 	pid, err := h.serverPid()
 	if err != nil {
@@ -103,17 +103,17 @@ func (d *deployment) hangHost(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return h.hang(ctx)
+	return d.hang(ctx, h)
 }
 
 // hang freezes a host and then resets it, as a hardware watchdog would.
-func (h *host) hang(ctx context.Context) error {
+func (d *deployment) hang(ctx context.Context, h *host) error {
 	h.signalAll(syscall.SIGSTOP)
 	if err := retry.Sleep(ctx, hangTime); err != nil {
 		return err
 	}
 	h.signalAll(syscall.SIGKILL)
-	return errors.Join(h.process.Kill(), h.boot())
+	return errors.Join(h.process.Kill(), d.boot(h))
 }
 
 // nodeFault is the JSON of an inject.State. Importing that package would link a whole node.

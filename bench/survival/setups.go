@@ -8,11 +8,11 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"github.com/hastate/hastate/bench/initdir"
 	"github.com/hastate/hastate/bench/routers"
 	"github.com/hastate/hastate/internal/base/proc"
+	"github.com/hastate/hastate/internal/hanode/launch"
 )
 
 // setup is one way to deploy a model.
@@ -93,14 +93,12 @@ func (d *deployment) configureDefaults(context.Context) error {
 		join = append(join, h.ip+grpcPort)
 	}
 	for _, h := range d.hosts {
-		flags := []string{
-			"--node-id", h.ip, "--listen", h.ip + grpcPort, "--http-listen", "", "--gate-listen", h.ip + frontPort,
-			"--bootstrap-expect", "3", "--join", strings.Join(join, ","),
-		}
+		node := launch.Host{ID: h.ip, DataDir: d.file(h, ".data"), Founders: join, GRPC: h.ip + grpcPort, Gate: h.ip + frontPort}
+		args := node.NodeSpec().Args
 		if h.server != "" {
-			flags = append(flags, "--instance-kind", d.o.preset())
+			args = append(args, "--instance-kind", d.o.preset())
 		}
-		d.addNode(h, flags...)
+		d.addNode(h, args...)
 	}
 	return nil
 }
@@ -120,7 +118,7 @@ func (d *deployment) configureRouter(context.Context) (err error) {
 func (d *deployment) configureInit(ctx context.Context) error {
 	dir, err := initdir.Write(ctx, d.o.Hactl, d.dir, "--hosts", d.hosts[0].ip+","+d.hosts[1].ip, "--witness", d.front().ip, "--preset", d.o.preset())
 	for _, h := range d.hosts {
-		d.addNode(h, "--config", dir.Path(h.ip+"/hanode.yaml"))
+		d.addNode(h, "run", "--data-dir", d.file(h, ".data"), "--config", dir.Path(h.ip+"/hanode.yaml"))
 	}
 	d.admin, d.clientEnv = dir.Admin, []string{"API_KEY_" + d.name + "=" + dir.Key}
 	if d.name == initSetup {
@@ -134,8 +132,8 @@ func (d *deployment) configureInit(ctx context.Context) error {
 }
 
 // addNode makes hanode the host's service, with the paths and ports that must differ on one machine.
-func (d *deployment) addNode(h *host, flags ...string) {
-	h.service = proc.Spec{Path: d.o.Hanode, Args: append([]string{"run", "--data-dir", d.file(h, ".data")}, flags...)}
+func (d *deployment) addNode(h *host, args ...string) {
+	h.service = proc.Spec{Path: d.o.Hanode, Args: args}
 	if h.server != "" {
 		h.service.Args = slices.Concat(h.service.Args, []string{"--instance-target", "http://" + h.server, "--"}, d.serverCommand(h))
 	}

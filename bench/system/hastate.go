@@ -9,11 +9,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -23,7 +20,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/api/rpc"
-	"github.com/hastate/hastate/internal/base/proc"
+	"github.com/hastate/hastate/internal/hanode/launch"
 	"github.com/hastate/hastate/internal/security/auth"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -62,55 +59,28 @@ func (h Hastate) Name() string {
 // Missing is empty: it is always there.
 func (h Hastate) Missing() string { return "" }
 
-// Build builds hanode into a folder and returns its path. It is built in its own module,
-// with the versions of its dependencies that are released with it.
+// Build builds hanode into a folder and returns its path.
 func Build(ctx context.Context, dir string) (string, error) {
-	root, err := exec.CommandContext(ctx, "go", "list", "-m", "-f", "{{.Dir}}", "github.com/hastate/hastate").Output()
-	if err != nil {
-		return "", fmt.Errorf("find the module of hanode: %w: run it in the folder bench, or name a program with -hanode", err)
+	if err := launch.Build(ctx, dir, "./cmd/hanode"); err != nil {
+		return "", fmt.Errorf("%w: run it in the folder bench, or name a program with -hanode", err)
 	}
-	path := filepath.Join(dir, "hanode")
-	build := exec.CommandContext(ctx, "go", "build", "-o", path, "./cmd/hanode")
-	build.Dir = strings.TrimSpace(string(root))
-	if out, err := build.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("build hanode: %w: %s", err, out)
-	}
-	return path, nil
+	return filepath.Join(dir, "hanode"), nil
 }
 
 // Start starts nodes at their default settings.
 func (h Hastate) Start(ctx context.Context, dir string) (*Cluster, error) {
-	nodes := cmp.Or(h.Nodes, nodes)
-	all, err := proc.Addresses(2 * nodes)
+	hosts, err := launch.NewHosts(cmp.Or(h.Nodes, nodes), h.Program, dir)
 	if err != nil {
 		return nil, err
 	}
-	endpoints, web := all[:nodes], make([]string, nodes)
+	endpoints := launch.Endpoints(hosts)
 	secure, err := h.Security.client(dir)
 	if err != nil {
 		return nil, err
 	}
 	c := &Cluster{}
-	var more []string // not always: an older program does not know it
-	if h.PProf {
-		web, more = all[nodes:], []string{"--pprof"}
-		c.Profiles = web
-	}
-	for i, endpoint := range endpoints {
-		id := fmt.Sprintf("n%d", i+1)
-		instance, err := h.startModel(c, dir, id)
-		if err == nil && secure != nil {
-			var files certificates
-			files, err = h.Security.issue(dir, id, auth.Node)
-			instance = append(instance, "--tls-ca", files.ca, "--tls-cert", files.cert, "--tls-key", files.key)
-		}
-		if err == nil {
-			err = c.run(proc.Spec{Name: "hanode " + id, Path: h.Program, Args: slices.Concat([]string{
-				"run", "--node-id", id, "--data-dir", filepath.Join(dir, id), "--listen", endpoint, "--http-listen", web[i],
-				"--bootstrap-expect", strconv.Itoa(nodes), "--join", strings.Join(endpoints, ","), "--log-store", h.LogStore,
-			}, more, instance)})
-		}
-		if err != nil {
+	for _, host := range hosts {
+		if err := h.startHost(c, dir, host); err != nil {
 			return nil, c.fail(err)
 		}
 	}
@@ -126,20 +96,32 @@ func (h Hastate) Start(ctx context.Context, dir string) (*Cluster, error) {
 	return c.ready(ctx)
 }
 
-// startModel starts the model server of a node, if there is to be one, and returns the flags that tell the node of it.
-func (h Hastate) startModel(c *Cluster, dir, id string) ([]string, error) {
-	if h.Model == nil {
-		return nil, nil
+// startHost starts a node, and its model server if there is to be one.
+func (h Hastate) startHost(c *Cluster, dir string, host *launch.Host) error {
+	args := []string{"--log-store", h.LogStore}
+	if h.PProf {
+		args = append(args, "--pprof")
+		c.Profiles = append(c.Profiles, host.HTTP)
+	} else {
+		host.HTTP = ""
 	}
-	at, err := proc.Addresses(2)
-	if err != nil {
-		return nil, err
+	if h.Security != Plaintext {
+		files, err := h.Security.issue(dir, host.ID, auth.Node)
+		if err != nil {
+			return err
+		}
+		args = append(args, "--tls-ca", files.ca, "--tls-cert", files.cert, "--tls-key", files.key)
 	}
-	file := func(name string) string { return filepath.Join(dir, id+"."+name) }
-	err = c.run(proc.Spec{Name: "model server of " + id, Path: h.Model[0], Args: slices.Concat(h.Model[1:], []string{
-		"--node", id, "--grpc", at[0], "--http", at[1], "--control", file("sock"), "--served", file("served"), "--promotions", file("promotions"),
-	})})
-	return []string{"--instance-kind", "grpc", "--instance-target", at[0], "--instance-address", at[1]}, err
+	if h.Model != nil {
+		file := func(name string) string { return filepath.Join(dir, host.ID+"."+name) }
+		err := c.run(host.ModelSpec(append(slices.Clone(h.Model), "--node", host.ID, "--grpc", host.ModelGRPC, "--http", host.ModelHTTP,
+			"--control", file("sock"), "--served", file("served"), "--promotions", file("promotions"))...))
+		if err != nil {
+			return err
+		}
+		args = append(args, host.InstanceArgs()...)
+	}
+	return c.run(host.NodeSpec(args...))
 }
 
 func hasPrimary(ctx context.Context, endpoint string) error {

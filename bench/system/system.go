@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/proc"
+	"github.com/hastate/hastate/internal/hanode/launch"
 )
 
 const (
@@ -83,17 +84,11 @@ type Cluster struct {
 	NoReads string
 	// Profiles are where its processes can be profiled (/debug/pprof/), if they can.
 	Profiles []string
-	procs    []*proc.Process
+	procs    launch.Processes
 }
 
 // Stop ends the processes and waits for them.
-func (c *Cluster) Stop() error {
-	var errs []error
-	for _, p := range c.procs {
-		errs = append(errs, p.Kill())
-	}
-	return errors.Join(errs...)
-}
+func (c *Cluster) Stop() error { return c.procs.Kill() }
 
 // Restart kills all processes, starts them again on their data, and returns how long it
 // took from there until use succeeds.
@@ -102,9 +97,7 @@ func (c *Cluster) Restart(ctx context.Context, use func(context.Context, Conn) e
 		return 0, err
 	}
 	begun := time.Now()
-	old := c.procs
-	c.procs = nil
-	for _, p := range old {
+	for _, p := range c.procs.All() {
 		if err := c.run(p.Spec); err != nil {
 			return 0, c.fail(err)
 		}
@@ -125,7 +118,7 @@ func (c *Cluster) Restart(ctx context.Context, use func(context.Context, Conn) e
 // MemoryMiB is what the process that takes most has resident.
 func (c *Cluster) MemoryMiB() (float64, error) {
 	most := 0.0
-	for _, p := range c.procs {
+	for _, p := range c.procs.All() {
 		n, err := ResidentMiB(p.Pid())
 		if err != nil {
 			return 0, fmt.Errorf("%s: %w", p.Spec.Name, err)
@@ -152,21 +145,13 @@ func ResidentMiB(pid int) (float64, error) {
 
 // run starts a process of the cluster.
 func (c *Cluster) run(spec proc.Spec) error {
-	p, err := proc.Start(spec)
-	if err != nil {
-		return err
-	}
-	c.procs = append(c.procs, p)
-	return nil
+	_, err := c.procs.Start(spec)
+	return err
 }
 
 // fail stops a cluster that did not come up, and says what its processes printed.
 func (c *Cluster) fail(err error) error {
-	var b strings.Builder
-	for _, p := range c.procs {
-		fmt.Fprintf(&b, "\n--- %s ---\n%s", p.Spec.Name, p.Tail())
-	}
-	return errors.Join(fmt.Errorf("%w%s", err, b.String()), c.Stop())
+	return errors.Join(fmt.Errorf("%w%s", err, c.procs.Logs(launch.AllLines)), c.Stop())
 }
 
 // await tries until it succeeds, startTimeout has passed, or a process has ended. It begins anew every tick, whatever
@@ -202,10 +187,8 @@ func (c *Cluster) await(ctx context.Context, try func(ctx context.Context) error
 				return fmt.Errorf("it does not serve: %w (last: %w)", context.Cause(ctx), last)
 			}
 		}
-		for _, p := range c.procs {
-			if !p.Running() {
-				return fmt.Errorf("%s ended with exit code %d", p.Spec.Name, p.ExitCode())
-			}
+		if err := c.procs.CheckRunning(); err != nil {
+			return err
 		}
 	}
 }
@@ -228,7 +211,7 @@ func (c *Cluster) ready(ctx context.Context) (*Cluster, error) {
 // CPU is the processor time that all processes of the cluster have used.
 func (c *Cluster) CPU() (time.Duration, error) {
 	all := time.Duration(0)
-	for _, p := range c.procs {
+	for _, p := range c.procs.All() {
 		used, err := CPUOf(p.Pid())
 		if err != nil {
 			return 0, fmt.Errorf("%s: %w", p.Spec.Name, err)
