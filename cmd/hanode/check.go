@@ -62,7 +62,7 @@ Exit code 0 means valid (warnings go to standard error), 2 means invalid.`,
 		defer config.SetEnv(variables)()
 		return check(cmd, args)
 	}
-	return groupFlags(cmd, flagGroup{"Flags, besides those of 'hanode run'", "config print"})
+	return groupFlags(cmd, flagGroup{"Flags, besides those of 'hanode run'", []string{"config", "print"}})
 }
 
 // checkOptions runs the validation of runNode without its side effects.

@@ -21,7 +21,7 @@ func TestCompat_Flags(t *testing.T) { compat.Check(t, "hanode-flags", compat.Fla
 
 func TestCompat_ConfigKeys(t *testing.T) {
 	compat.Check(t, "hanode-config", compat.Fields[config.Options]("yaml", ""))
-	compat.Check(t, "app-gate-config", compat.Fields[appGateOptions]("yaml", ""))
+	compat.Check(t, "app-gate-config", compat.Fields[config.AppGate]("yaml", ""))
 }
 
 func TestCompat_JSON(t *testing.T) {

@@ -131,7 +131,7 @@ func newRoot() *cobra.Command {
 	root.Flags().Bool("version", false, "print the version")
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return usageError{err} })
 	root.AddCommand(
-		groupFlags(newRunCommand(), runFlagGroups...),
+		groupFlags(newRunCommand(), runFlagGroups()...),
 		newInstallCommand(),
 		newInstallCheckCommand(),
 		newInstallApplyCommand(),

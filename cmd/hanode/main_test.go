@@ -73,7 +73,7 @@ func TestRun_Prints(t *testing.T) {
 			t.Errorf("hanode %v: exit %d, stdout %q, stderr %q", c.args, code, stdout, stderr)
 		}
 	}
-	if _, stdout, _ := hanode("config"); stdout != string(config.Sample) {
+	if _, stdout, _ := hanode("config"); stdout != config.Sample() {
 		t.Error("'hanode config' does not print the sample")
 	}
 }

@@ -106,7 +106,7 @@ func newConfigCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "config", Short: "Print a commented sample configuration", Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			_, err := cmd.OutOrStdout().Write(config.Sample)
+			_, err := io.WriteString(cmd.OutOrStdout(), config.Sample())
 			return err
 		},
 	}

@@ -22,3 +22,12 @@ type S3 struct {
 	Addressing      string `yaml:"addressing"`
 	CredentialsFile string `yaml:"credentials_file"`
 }
+
+// Restore converts to node.RestoreConfig.
+type Restore struct {
+	From         string `yaml:"from"`
+	Cluster      string `yaml:"cluster"`
+	IdentityFile string `yaml:"identity_file"`
+	Ignore       string `yaml:"ignore"`
+	IfExists     bool   `yaml:"if_exists"`
+}

@@ -7,10 +7,6 @@ import (
 	"fmt"
 	"slices"
 	"time"
-
-	"github.com/spf13/pflag"
-
-	"github.com/hastate/hastate/internal/base/input"
 )
 
 // Child describes the model server that hanode starts itself.
@@ -74,28 +70,4 @@ func (c Child) Validate() error {
 		}
 	}
 	return nil
-}
-
-// bindChildFlags defines the flags about the model server that is started.
-func bindChildFlags(fs *pflag.FlagSet, c *Child) {
-	fs.Var(input.CommandValue(&c.Check), "child-check",
-		"command that fails if COMMAND could not start again, as comma-separated words or a JSON array; "+
-			"status then says so, and planned restarts are refused")
-	fs.StringVar(&c.Restart, "child-restart", c.Restart,
-		"whether to restart COMMAND when it exits: always, or never (the node hands over and exits with its exit code)")
-	fs.IntVar(&c.Crashes, "child-crashes", c.Crashes,
-		"number of exits within --child-window that is a crash loop; "+
-			"restarts then pause for one window, or until SIGUSR1")
-	fs.DurationVar(&c.Window, "child-window", c.Window, "time window for --child-crashes")
-	fs.DurationVar(&c.StartTimeout, "child-start-timeout", c.StartTimeout,
-		"startup timeout: a server that is not ready by then is killed, which counts as a crash (0: no limit)")
-	fs.DurationVar(&c.StopTimeout, "child-stop-timeout", c.StopTimeout,
-		"time between SIGTERM and SIGKILL when the node stops")
-	fs.StringVar(&c.Log, "child-log", c.Log,
-		"log file for the output of COMMAND, rotated to FILE.1 through FILE.3 (default: "+
-			"standard error, prefixed with its name)")
-	fs.Int64Var(&c.LogBytes, "child-log-bytes", c.LogBytes, "`size` at which --child-log is rotated")
-	fs.Var(input.ListValue(&c.SpareGPUs), "child-spare-gpus",
-		"make COMMAND a spare on these GPUs, comma-separated: it runs only while its group needs it, "+
-			"and never beside another spare of this host on one of them; COMMAND must select the GPUs itself")
 }

@@ -25,7 +25,7 @@ func FuzzOptions(f *testing.F) {
 	f.Add(uint8(5), "3", uint8(6), "a:1, b:2,,", []byte(""))
 	f.Add(uint8(13), "1e9h", uint8(14), "-1", []byte("snapshot: {interval: 5s}"))
 	f.Add(uint8(18), "\xff\x00", uint8(19), "grpc", []byte("instances: [{kind: tcp}, {kind: tcp}]"))
-	f.Add(uint8(8), "lan", uint8(16), "debug", Sample)
+	f.Add(uint8(8), "lan", uint8(16), "debug", []byte(Sample()))
 	var names []string
 	probe := pflag.NewFlagSet("names", pflag.ContinueOnError)
 	BindFlags(probe, &Options{}, &Instance{})

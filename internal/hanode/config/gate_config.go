@@ -145,7 +145,7 @@ func (o Route) route() (proxy.Route, error) {
 }
 
 // buffersText returns gate.buffer_text. A fleet has "resume: always" without its user's choice, so
-// there the default is to stream. Its files do not say so, because older nodes must accept them.
+// there the default is to stream.
 func (o Options) buffersText() bool {
 	if o.Gate.BufferText != nil {
 		return *o.Gate.BufferText

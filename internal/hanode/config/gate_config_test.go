@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// The files of a fleet get base URLs without a key that release 0.5.0 would refuse.
+// A protected gate, such as a fleet's, has base URLs without the key groups.
 func TestGate_GroupsWithBaseURLs(t *testing.T) {
 	routes := []Route{{Model: "a"}, {Model: "b", Group: "embed"}}
 	own := map[string]GroupPaths{"embed": {Paths: []string{"/predict"}}}

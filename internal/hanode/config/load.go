@@ -10,6 +10,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/spf13/pflag"
@@ -27,6 +28,36 @@ const EnvPrefix = "HANODE_"
 // EnvName is the environment variable of a flag.
 func EnvName(flag string) string {
 	return EnvPrefix + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
+}
+
+// Default returns the options of a node without a file, variables or flags.
+func Default() Options {
+	var o Options
+	NodeSettings.setDefaults(&o)
+	return o
+}
+
+// BindFlags defines the flags of a node over o. The instance flags describe the one instance beside
+// the node; several need the file.
+func BindFlags(fs *pflag.FlagSet, o *Options, in *Instance) {
+	for s := range NodeSettings.All() {
+		if s.isOfInstance() {
+			s.bind(fs, in)
+		} else {
+			s.bind(fs, o)
+		}
+	}
+	input.Flags(fs)
+}
+
+// instanceFlags returns the flags that describe the one instance.
+func instanceFlags() (names []string) {
+	for s := range NodeSettings.All() {
+		if s.isOfInstance() && s.Flag != "" {
+			names = append(names, s.Flag)
+		}
+	}
+	return names
 }
 
 // Load merges defaults, the file, the environment and the flags that were
@@ -54,7 +85,7 @@ func Load(file string, getenv func(string) (string, bool), given *pflag.FlagSet)
 		return o, err
 	}
 	if in.Kind == "" && in.Target == "" && in.Address == "" {
-		for _, name := range instanceFlags {
+		for _, name := range instanceFlags() {
 			if f := given.Lookup(name); f != nil && f.Changed {
 				return o, fmt.Errorf(
 					"--%s is given, but no instance: add --instance-kind, --instance-target and --instance-address",
@@ -81,13 +112,9 @@ func mergeFlags(
 ) error {
 	fs := pflag.NewFlagSet("options", pflag.ContinueOnError)
 	BindFlags(fs, o, in)
-	isInstance := map[string]bool{}
-	for _, name := range instanceFlags {
-		isInstance[name] = true
-	}
 	var errs []error
 	set := func(name, value, where string) {
-		if several && isInstance[name] {
+		if several && slices.Contains(instanceFlags(), name) {
 			errs = append(errs, fmt.Errorf("%s: the file has several instances: set this option there", where))
 			return
 		}

@@ -5,12 +5,10 @@
 package config
 
 import (
-	"fmt"
 	"io"
 	"os"
 	"path/filepath"
 	"reflect"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -18,11 +16,8 @@ import (
 	"github.com/spf13/pflag"
 	"go.yaml.in/yaml/v3"
 
-	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/engine/adapter"
-	"github.com/hastate/hastate/internal/engine/tracker"
 )
 
 // writeConfig writes a configuration file.
@@ -52,100 +47,6 @@ func load(t *testing.T, file string, env map[string]string, args ...string) (Opt
 		v, ok := env[name]
 		return v, ok
 	}, fs)
-}
-
-// The sample shows every key with its default.
-func TestSample_IsTheDefaults(t *testing.T) {
-	var o Options
-	if err := input.DecodeYAML(Sample, &o); err != nil {
-		t.Fatal(err)
-	}
-	if want := Default(); !reflect.DeepEqual(o, want) {
-		t.Errorf("the sample says %+v, the defaults are %+v", o, want)
-	}
-	var doc yaml.Node
-	if err := yaml.Unmarshal(Sample, &doc); err != nil {
-		t.Fatal(err)
-	}
-	got, want := keysOf(doc.Content[0]), keysOfType(reflect.TypeFor[Options]())
-	if !slices.Equal(got, want) {
-		t.Errorf("the sample has the keys %v, there are %v", got, want)
-	}
-	// The example in its comments is right too, and has every key of an instance.
-	var example strings.Builder
-	inside := false
-	for line := range strings.Lines(string(Sample)) {
-		inside = inside || strings.HasPrefix(line, "# instances:")
-		if text, ok := strings.CutPrefix(line, "# "); inside && ok {
-			example.WriteString(text)
-		}
-	}
-	o = Options{}
-	if err := input.DecodeYAML([]byte(example.String()), &o); err != nil || len(o.Instances) != 1 {
-		t.Fatalf("%v: %+v\n%s", err, o, example.String())
-	}
-	if in, want := o.Instances[0], tracker.Defaults; in.Stall != (Stall{want.Decode, want.Prefill, want.Idle}) ||
-		in.Canary != (Canary{Interval: want.CanaryEvery, Failures: want.Canaries, Blind: want.Blind}) {
-		t.Errorf("the example says %+v %+v, the defaults are %+v", in.Stall, in.Canary, want)
-	}
-	in := o.Instances[0]
-	if in.Interval != adapter.DefaultInterval ||
-		in.Timeout != adapter.DefaultTimeout ||
-		in.FailAfter != adapter.DefaultFailAfter {
-		t.Errorf("the example says interval %v, timeout %v, fail_after %d, which are not the defaults",
-			in.Interval, in.Timeout, in.FailAfter)
-	}
-	// So are the values that its comments name.
-	for _, text := range []string{
-		fmt.Sprintf("fast (lease %v), lan (%v), wan (%v)", election.Fast.Lease, election.Lan.Lease, election.Wan.Lease),
-		fmt.Sprintf("of one probe; %v for presets", adapter.DefaultPresetTimeout),
-		fmt.Sprintf("(%v with blind)", tracker.BlindIdle),
-		fmt.Sprintf("(the group's drain, %v)", hastate.DefaultDrainMillis*time.Millisecond),
-	} {
-		if !strings.Contains(string(Sample), text) {
-			t.Errorf("the sample does not say %q", text)
-		}
-	}
-	if err := yaml.Unmarshal([]byte(example.String()), &doc); err != nil {
-		t.Fatal(err)
-	}
-	instance := doc.Content[0].Content[1].Content[0]
-	if got, want := keysOf(instance), keysOfType(reflect.TypeFor[Instance]()); !slices.Equal(got, want) {
-		t.Errorf("the example has the keys %v, there are %v", got, want)
-	}
-}
-
-// keysOf are the keys of a mapping, with those inside of it.
-func keysOf(n *yaml.Node) []string {
-	var keys []string
-	for i := 0; i+1 < len(n.Content); i += 2 {
-		keys = append(keys, n.Content[i].Value)
-		if n.Content[i+1].Kind == yaml.MappingNode {
-			for _, k := range keysOf(n.Content[i+1]) {
-				keys = append(keys, n.Content[i].Value+"."+k)
-			}
-		}
-	}
-	slices.Sort(keys)
-	return keys
-}
-
-func keysOfType(typ reflect.Type) []string {
-	var keys []string
-	for i := range typ.NumField() {
-		key := typ.Field(i).Tag.Get("yaml")
-		if key == "-" {
-			continue
-		}
-		keys = append(keys, key)
-		if typ.Field(i).Type.Kind() == reflect.Struct {
-			for _, k := range keysOfType(typ.Field(i).Type) {
-				keys = append(keys, key+"."+k)
-			}
-		}
-	}
-	slices.Sort(keys)
-	return keys
 }
 
 // Each source wins over the ones before, key by key.
@@ -321,7 +222,7 @@ func TestReadFile_Refuses(t *testing.T) {
 // The decoder takes any text without a panic, and what it takes it takes again
 // when it is written out.
 func FuzzDecodeYAML(f *testing.F) {
-	f.Add(Sample)
+	f.Add([]byte(Sample()))
 	f.Add([]byte("instances: [{group: a, tags: {priority: -5}, promote: [x, y]}]"))
 	f.Add([]byte("join: [a, b]\nsnapshot: {interval: 1h}"))
 	f.Add([]byte("a: &a [*a]"))

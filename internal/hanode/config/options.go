@@ -1,30 +1,22 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package config is the configuration of "hanode run": the keys of hanode.yaml, their flags and
-// variables, and node.env.
+// Package config is the configuration of "hanode run" and "hanode gate": the keys of their files,
+// their flags and variables, and node.env.
 //
-// Load merges those sources into Options, Options.Normalized brings the values into one form, and
+// NodeSettings and AppGateSettings declare each setting. Its flag, variable, default, help, lines in
+// the sample and entry in the reference all come from there. To add one, give it a row and a field
+// for its value, and run "make docs".
+//
+// Load merges the sources into Options, Options.Normalized brings the values into one form, and
 // NodeConfig converts them to a node.Config.
 //
 // The types of the keys build on every system, because hactl checks a fleet's settings with them.
-//
-// A new setting needs a field, a flag in BindFlags or beside its section's type, a line in
-// hanode.sample.yaml, and its conversion. Then check that runFlagGroups in cmd/hanode lists the
-// flag under the right heading, and run "make docs".
 package config
 
-import (
-	_ "embed"
-	"time"
-)
+import "time"
 
 // Dir is where the packages keep the configuration.
 const Dir = "/etc/hanode"
-
-// Sample is the commented sample file; a test holds it equal to the defaults.
-//
-//go:embed hanode.sample.yaml
-var Sample []byte
 
 // Options is the configuration as people write it: defaults, then the file, then
 // the environment, then flags.

@@ -38,7 +38,8 @@ var flagInText = regexp.MustCompile(`(^|[\s('"])--([a-z][a-z0-9-]*[a-z0-9])` +
 	`(=[\w.-]*\w| (?:always|never|gate|kill|sleep|cold|hot|virtual|spread|spill)\b)?`)
 
 // KeyOf returns the key of fleet.yaml that stands for a flag of "hanode run", or "" if there is
-// none. The flag has no leading dashes.
+// none. The flag has no leading dashes. The table of settings imports this package, so a test holds
+// the two together.
 func KeyOf(flag string) string {
 	if key, ok := irregularKeys[flag]; ok {
 		return key

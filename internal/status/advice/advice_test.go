@@ -16,9 +16,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/spf13/pflag"
-	"go.yaml.in/yaml/v3"
-
 	"github.com/hastate/hastate/internal/hanode/config"
 	"github.com/hastate/hastate/internal/status/advice"
 )
@@ -39,47 +36,40 @@ func TestForFleet(t *testing.T) {
 	}
 }
 
-// bindFlags returns the flags of "hanode run", and a function that returns a block as they have
-// set it.
-func bindFlags() (flags *pflag.FlagSet, block func(name string) any) {
-	o := config.Default()
-	var in config.Instance
-	flags = pflag.NewFlagSet("", pflag.ContinueOnError)
-	config.BindFlags(flags, &o, &in)
-	return flags, func(name string) any { return map[string]any{"node": o, "gate": o.Gate, "instance": in}[name] }
+// keysInFleet returns the key that each flag of "hanode run" has in the blocks of fleet.yaml.
+func keysInFleet() map[string]string {
+	keys := map[string]string{}
+	for s := range config.NodeSettings.All() {
+		key, isOfInstance := strings.CutPrefix(s.Key, "instances[].")
+		switch {
+		case s.Flag == "":
+		case isOfInstance:
+			keys[s.Flag] = "instance." + key
+		case strings.HasPrefix(key, "gate."):
+			keys[s.Flag] = key
+		default:
+			keys[s.Flag] = "node." + key
+		}
+	}
+	return keys
 }
 
-// valueAt returns the YAML text of the value that keys lead to.
-func valueAt(t *testing.T, value any, keys []string) string {
-	t.Helper()
-	var tree any
-	text, err := yaml.Marshal(value)
-	if err != nil || yaml.Unmarshal(text, &tree) != nil {
-		t.Fatal(err)
-	}
-	for _, key := range keys {
-		mapping, _ := tree.(map[string]any)
-		tree = mapping[key]
-	}
-	text, _ = yaml.Marshal(tree) // it was just decoded
-	return string(text)
-}
-
-func TestKeyOf_IsTheKeyThatTheFlagSets(t *testing.T) {
-	flags, block := bindFlags()
-	flags.VisitAll(func(flag *pflag.Flag) {
-		keys := strings.Split(advice.KeyOf(flag.Name), ".")
-		if block(keys[0]) == nil { // it is a key of the fleet file itself, or has none
-			return
+func TestKeyOf_AgreesWithTheTableOfSettings(t *testing.T) {
+	keys := keysInFleet()
+	for flag, want := range keys {
+		got := advice.KeyOf(flag)
+		block, _, _ := strings.Cut(got, ".")
+		// Any other is a key of the fleet file itself, or there is none.
+		isInBlock := slices.Contains([]string{"node", "gate", "instance"}, block)
+		if isInBlock && got != want {
+			t.Errorf("--%s sets %s, not %s", flag, want, got)
 		}
-		before := valueAt(t, block(keys[0]), keys[1:])
-		accepted := slices.ContainsFunc([]string{"97", "97s", "true"}, func(value string) bool {
-			return flag.Value.Set(value) == nil
-		})
-		if !accepted || valueAt(t, block(keys[0]), keys[1:]) == before {
-			t.Errorf("--%s does not set %s", flag.Name, advice.KeyOf(flag.Name))
+	}
+	for flag := range advice.IrregularKeys {
+		if keys[flag] == "" {
+			t.Errorf("--%s is no flag of a node", flag)
 		}
-	})
+	}
 }
 
 // textsIn returns the string literals of a Go file. Those that are joined with + are one text.
@@ -110,14 +100,14 @@ func textsIn(source []byte) (texts []string) {
 
 // No flag of hanode is left in any message of the packages that a running node is made of.
 func TestForFleet_CoversEveryMessage(t *testing.T) {
-	flags, _ := bindFlags()
+	keys := keysInFleet()
 	flagName := regexp.MustCompile(`(?:^|[\s('])--([a-z][a-z0-9-]*)`)
 	// A fleet never gets the advice about these, because init sets them correctly.
 	setByInit := []string{
 		"join", "bootstrap-expect", "replica", "node-id", "data-dir", "listen", "advertise", "http-listen",
 		"tls-cert", "tls-key", "tls-ca",
 	}
-	const ofHactl = "a certificate issued with --group"
+	ofHactl := regexp.MustCompile(`(a certificate issued with|hactl session delete) --group`)
 
 	checked := 0
 	checkFile := func(path string, _ fs.DirEntry, err error) error {
@@ -130,7 +120,7 @@ func TestForFleet_CoversEveryMessage(t *testing.T) {
 				checked++
 			}
 			for _, match := range flagName.FindAllStringSubmatch(advice.ForFleet(text), -1) {
-				isOfHanode := flags.Lookup(match[1]) != nil && !strings.Contains(text, ofHactl)
+				isOfHanode := keys[match[1]] != "" && !ofHactl.MatchString(text)
 				if isOfHanode && !slices.Contains(setByInit, match[1]) {
 					t.Errorf("%s: --%s has no key in %q", path, match[1], text)
 				}
