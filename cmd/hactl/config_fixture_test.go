@@ -4,13 +4,24 @@ package main
 
 import (
 	"os"
+	"path/filepath"
 	"testing"
 )
 
 // Release 0.6.0 wrote the fixture. Release 0.5.0 can read it, so hactl must also keep writing it
 // this way.
 func TestFixture_SSHContexts(t *testing.T) {
-	const path = "../../internal/testutil/compat/testdata/v0.6.0/contexts.yaml"
+	paths, err := filepath.Glob("../../internal/testutil/compat/testdata/*/contexts.yaml")
+	if err != nil || len(paths) == 0 {
+		t.Fatalf("found the fixtures %q: %v", paths, err)
+	}
+	for _, path := range paths {
+		t.Run(filepath.Base(filepath.Dir(path)), func(t *testing.T) { testSSHContexts(t, path) })
+	}
+}
+
+func testSSHContexts(t *testing.T, path string) {
+	t.Helper()
 	t.Setenv("HACTL_CONFIG", path)
 	want, err := os.ReadFile(path)
 	if err != nil {

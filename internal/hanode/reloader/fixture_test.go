@@ -22,14 +22,14 @@ import (
 
 func readFixture(t *testing.T, name string) []byte {
 	t.Helper()
-	data, err := os.ReadFile(filepath.Join("../../testutil/compat/testdata/v0.6.0", name))
+	data, err := os.ReadFile(filepath.Join("../../testutil/compat/testdata/v0.7.0", name))
 	if err != nil {
 		t.Fatal(err)
 	}
 	return data
 }
 
-// The server of a node of release 0.6.0 has crashed once. A reload must keep that history.
+// The server of a node of the last release has crashed once. A reload must keep that history.
 func TestFixture_Handover(t *testing.T) {
 	var previous handover
 	decoder := json.NewDecoder(bytes.NewReader(readFixture(t, "handover.json")))
@@ -57,7 +57,7 @@ func TestFixture_Handover(t *testing.T) {
 	}
 }
 
-// The fixture has what a head and its worker add to their servers in a handover, since release 0.7.0.
+// The fixture has what a head and its worker add to their servers in a handover.
 // An upgrade that lost a field would restart all ranks.
 func TestFixture_Ranks(t *testing.T) {
 	fixture, err := os.ReadFile("testdata/ranks.json")

@@ -33,18 +33,22 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// releasesSince returns the releases from first on. A node needs seconds for each fixture, so the
-// sample has only the oldest and the newest.
-func releasesSince(first string) []string {
-	all := []string{"v0.1.0", "v0.2.0", "v0.3.0", "v0.4.0", "v0.5.0", "v0.6.0"}
-	releases := all[slices.Index(all, first):]
-	return exhaustive.Sample([]string{first, all[len(all)-1]}, releases)
+// releases are the directories in testdata with the data of a release.
+var releases = []string{"v0.1.0", "v0.2.0", "v0.3.0", "v0.4.0", "v0.5.0", "v0.6.0", "v0.7.0"}
+
+// releasesSince returns the releases from first on.
+func releasesSince(first string) []string { return releases[slices.Index(releases, first):] }
+
+// sampleSince is releasesSince for a test that starts nodes. A node needs seconds for each
+// fixture, so the sample has only the oldest and the newest.
+func sampleSince(first string) []string {
+	return exhaustive.Sample([]string{first, releases[len(releases)-1]}, releasesSince(first))
 }
 
 func eachRelease(t *testing.T, test func(t *testing.T, release string)) {
 	t.Helper()
 	t.Parallel()
-	for _, release := range releasesSince("v0.1.0") {
+	for _, release := range sampleSince("v0.1.0") {
 		t.Run(release, func(t *testing.T) {
 			t.Parallel()
 			test(t, release)

@@ -51,7 +51,7 @@ func essentials(t *testing.T, dir string) map[string]string {
 }
 
 func TestFixture_FleetDirectory(t *testing.T) {
-	for _, release := range []string{"v0.4.0", "v0.5.0", "v0.6.0"} {
+	for _, release := range releasesSince("v0.4.0") {
 		t.Run(release, func(t *testing.T) { testFleetDirectory(t, release) })
 	}
 }

@@ -27,7 +27,7 @@ func readFile(t *testing.T, path ...string) string {
 
 func TestFixture_StoredResponses(t *testing.T) {
 	t.Parallel()
-	for _, release := range releasesSince("v0.3.0") {
+	for _, release := range sampleSince("v0.3.0") {
 		t.Run(release, func(t *testing.T) {
 			t.Parallel()
 			testStoredResponses(t, release)

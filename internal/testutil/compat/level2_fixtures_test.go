@@ -51,6 +51,7 @@ func TestFixture_RecoveryAndAvailability(t *testing.T) {
 	t.Run("v0.4.0", func(t *testing.T) { testRecoveryAndAvailability(t, "v0.4.0", feature.Level3) })
 	t.Run("v0.5.0", func(t *testing.T) { testRecoveryAndAvailability(t, "v0.5.0", feature.Level3) })
 	t.Run("v0.6.0", func(t *testing.T) { testRecoveryAndAvailability(t, "v0.6.0", feature.Level3) })
+	t.Run("v0.7.0", func(t *testing.T) { testRecoveryAndAvailability(t, "v0.7.0", feature.Level4) })
 }
 
 func testRecoveryAndAvailability(t *testing.T, release string, level uint32) {
@@ -72,7 +73,14 @@ func testRecoveryAndAvailability(t *testing.T, release string, level uint32) {
 // A server of the pool could serve while the lease of the killed primary ran out.
 func TestFixture_PoolAvailability(t *testing.T) {
 	t.Parallel()
-	dir := unpack(t, "v0.6.0", "pool")
+	for _, release := range releasesSince("v0.6.0") {
+		t.Run(release, func(t *testing.T) { testPoolAvailability(t, release) })
+	}
+}
+
+func testPoolAvailability(t *testing.T, release string) {
+	t.Helper()
+	dir := unpack(t, release, "pool")
 	got, want := reportAvailability(t, openState(t, dir), dir)
 	if want.GetPool().GetTotals().GetUnplannedDownMs() >= want.GetTotals().GetUnplannedDownMs() {
 		t.Fatalf("the fixture has no covered outage: %v", want)
@@ -99,7 +107,7 @@ func reportAvailability(t *testing.T, state *fsm.Machine, dir string) (got, want
 
 func TestFixture_BackupStore(t *testing.T) {
 	t.Parallel()
-	for _, release := range releasesSince("v0.2.0") {
+	for _, release := range sampleSince("v0.2.0") {
 		t.Run(release, func(t *testing.T) {
 			t.Parallel()
 			testBackupStore(t, release)

@@ -34,7 +34,7 @@ const (
 // files still have the key, and only its data directory has the removal.
 func TestFixture_RemovedKeys(t *testing.T) {
 	t.Parallel()
-	for _, release := range []string{"v0.5.0", "v0.6.0"} {
+	for _, release := range sampleSince("v0.5.0") {
 		t.Run(release, func(t *testing.T) {
 			t.Parallel()
 			testRemovedKeys(t, release)

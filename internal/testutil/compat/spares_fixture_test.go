@@ -18,7 +18,7 @@ import (
 // eachSpares runs a test on the fleet with spares of each release that has one.
 func eachSpares(t *testing.T, test func(t *testing.T, release string)) {
 	t.Helper()
-	for _, release := range []string{"v0.5.0", "v0.6.0"} {
+	for _, release := range releasesSince("v0.5.0") {
 		t.Run(release, func(t *testing.T) { test(t, release) })
 	}
 }
@@ -109,6 +109,7 @@ func testRevisionFile(t *testing.T, release string) {
 	want := map[string]struct{ id, own string }{
 		"v0.5.0": {"2-577316742f0b", "57e90933591e"},
 		"v0.6.0": {"2-b17ca2220079", "1fc631bbfcbd"},
+		"v0.7.0": {"2-b7b6d47f6ba4", "aef952791e8b"},
 	}[release]
 	if released.ID() != want.id || released.Own() != want.own {
 		t.Fatalf("the revision is %s: %+v", released.ID(), released)

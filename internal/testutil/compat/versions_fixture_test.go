@@ -17,7 +17,9 @@ import (
 func TestFixture_StoredVersions(t *testing.T) {
 	t.Parallel()
 	t.Run("before v0.6.0", func(t *testing.T) { testStoredVersions(t, unpack(t, "versions", "fleet")) })
-	t.Run("v0.6.0", func(t *testing.T) { testStoredVersions(t, unpack(t, "v0.6.0", "versions")) })
+	for _, release := range releasesSince("v0.6.0") {
+		t.Run(release, func(t *testing.T) { testStoredVersions(t, unpack(t, release, "versions")) })
+	}
 }
 
 func testStoredVersions(t *testing.T, fixture string) {
@@ -32,7 +34,9 @@ func testStoredVersions(t *testing.T, fixture string) {
 func TestFixture_DirectoryRemembersRemovedKey(t *testing.T) {
 	t.Parallel()
 	t.Run("before v0.6.0", func(t *testing.T) { testRemembersKey(t, unpack(t, "versions", "fleet"), "10.0.0.1") })
-	t.Run("v0.6.0", func(t *testing.T) { testRemembersKey(t, unpack(t, "v0.6.0", "versions"), "127.0.0.1") })
+	for _, release := range releasesSince("v0.6.0") {
+		t.Run(release, func(t *testing.T) { testRemembersKey(t, unpack(t, release, "versions"), "127.0.0.1") })
+	}
 }
 
 func testRemembersKey(t *testing.T, fixture, host string) {

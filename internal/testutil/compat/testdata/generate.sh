@@ -1,24 +1,26 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 # generate.sh PROGRAMS OUT: write the fixtures into the directory OUT, using hanode, hactl and
-# fakeengine of a release from the directory PROGRAMS. See README.md.
+# fakeengine of the newest release from the directory PROGRAMS. See README.md.
 set -euo pipefail
+
+# In namespaces of its own, all ports are free, and the host's name does not get into the data.
+if [ "$(hostname)" != example ]; then
+  exec unshare --map-root-user --net --uts sh -c 'ip link set lo up && hostname example && exec "$@"' sh "$0" "$@"
+fi
 programs=$(realpath "$1")
 mkdir -p "$2"
 out=$(realpath "$2") work=$(mktemp -d) nodes=()
 trap 'stop KILL; rm -rf "$work"' EXIT
-export PATH=$programs:$PATH HACTL_ENDPOINTS=127.0.0.1:17011
+export PATH=$programs:$PATH HOME=$work XDG_CONFIG_HOME=$work HACTL_ENDPOINTS=127.0.0.1:17011 HACTL_OPERATOR=operator@example
 
-# From 0.2.0 on, the fixtures also hold what feature level 2 stores. A revocation needs TLS.
-level2=false ttl=(--ttl 720h)
-if hactl cert init --dir "$work/certs" >/dev/null 2>&1; then
-  level2=true ttl=()
-  for name in n1 n2; do hactl cert issue $name --role node --host 127.0.0.1 --dir "$work/certs"; done
+{
+  hactl cert init --dir "$work/certs"
+  for name in n1 n2 n3; do hactl cert issue $name --role node --host 127.0.0.1 --dir "$work/certs"; done
   for name in admin stolen lost; do hactl cert issue $name --role admin --dir "$work/certs"; done
-fi >/dev/null 2>&1
+} >/dev/null
 tls() { # tls NAME: set the array tls to the flags for a certificate
-  tls=()
-  if $level2; then tls=(--tls-ca "$work/certs/ca.pem" --tls-cert "$work/certs/$1.pem" --tls-key "$work/certs/$1.key"); fi
+  tls=(--tls-ca "$work/certs/ca.pem" --tls-cert "$work/certs/$1.pem" --tls-key "$work/certs/$1.key")
 }
 hactl() { tls admin && command hactl "${tls[@]}" "$@"; }
 
@@ -81,17 +83,15 @@ fill() {
   hactl group set chat --model llama:v1 --drain 2s --max-failovers 7 --preferred-zone east --yes
   hactl group set batch --session-value-bytes 131072 --yes
   await shows GROUP_PHASE_SERVING primary chat
-  if $level2; then
-    lose_quorum
-    hactl auth revoke "$work/certs/stolen.pem"
-    hactl session -g chat put private secret --label user=42
-    hactl session -g chat purge --label user=42 --wait
-  fi
+  lose_quorum
+  hactl auth revoke "$work/certs/stolen.pem"
+  hactl session -g chat put private secret --label user=42
+  hactl session -g chat purge --label user=42 --wait
   for i in $(seq 40); do
     hactl session -g chat put "s$i" "value $i" --owner "owner-$i" --label "n=$i" --pointer "kv=s3://bucket/$i"
   done
   printf '%0100000d' 1 | hactl session -g batch put large -
-  printf '\0\1\377' | hactl session -g batch put binary - "${ttl[@]}"
+  printf '\0\1\377' | hactl session -g batch put binary -
   touch "$work/filled"
   await new_snapshot
   touch "$work/late"
@@ -100,10 +100,8 @@ fill() {
   hactl session -g chat put s2 replaced
   hactl session -g chat delete s3
   hactl group pause batch --reason maintenance
-  if $level2; then
-    hactl auth revoke "$work/certs/lost.pem"
-    await shows name=lost audit
-  fi
+  hactl auth revoke "$work/certs/lost.pem"
+  await shows name=lost audit
 }
 
 record() { # what the release reports is what later versions must report
@@ -113,12 +111,12 @@ record() { # what the release reports is what later versions must report
   for group in chat batch; do
     hactl session -g $group list --values -o json >"expected/sessions-$group.json"
   done
-  if $level2; then
-    hactl audit -o json >expected/audit.json
-    hactl auth revoked -o json >expected/revoked.json
-    hactl availability chat -o json >expected/availability.json
-  fi
+  hactl audit -o json >expected/audit.json
+  hactl auth revoked -o json >expected/revoked.json
+  hactl availability chat -o json >expected/availability.json
 }
+
+delete_certificates() { find "$@" \( -name '*.pem' -o -name '*.key' \) -delete; } # they would expire
 
 pack() { # pack NAME FILE...
   tar --sort=name --owner=0 --group=0 --numeric-owner -c expected "${@:2}" | gzip -9n >"$out/$1.tar.gz"
@@ -154,7 +152,6 @@ hactl rollout status chat -o json >expected/rollout.json
 stop TERM # flushes the rollout to the state file
 pack rollout data
 
-$level2 || exit 0
 start backups segments --backup-to store --backup-keep 1
 fill >/dev/null
 record
@@ -170,12 +167,11 @@ hactl backup list -o json >expected/backups.json
 stop TERM
 pack backups store
 
-hactl init --help >/dev/null 2>&1 || exit 0 # the rest is new in 0.3.0
 mkdir -p "$work/init/expected"
 cd "$work/init"
-HOME=$work XDG_CONFIG_HOME=$work command hactl init --dir prod --hosts 10.0.0.1,10.0.0.2 --witness 10.0.0.3 --vip 10.0.0.100 \
+HACTL_CONFIG=$work/unused.yaml command hactl init --dir prod --hosts 10.0.0.1,10.0.0.2 --witness 10.0.0.3 --vip 10.0.0.100 \
   --preset llamacpp --backup-to /mnt/backups/prod -- /opt/llama-server --model /srv/model.gguf --metrics >/dev/null
-find prod \( -name '*.pem' -o -name '*.key' \) -delete
+delete_certificates prod
 pack init prod
 
 python3 - <<'END' &
@@ -204,7 +200,6 @@ respond "{\"input\":\"second question\",\"previous_response_id\":$(jq .id expect
 stop TERM
 pack responses data keys
 
-hanode gate --help 2>/dev/null | grep -q BUNDLE || exit 0 # the rest is new in 0.4.0
 mkdir -p "$work/fleet/expected" "$work/fleet/prod"
 cd "$work/fleet"
 echo server-key-0123456789abcdef >prod/remote-key
@@ -242,14 +237,13 @@ models:
     urls: [http://10.0.0.7:30000, http://10.0.0.8:30000]
     api_key_file: remote-key
 END
-init() { HOME=$work XDG_CONFIG_HOME=$work command hactl init --dir prod >/dev/null; }
+init() { HACTL_CONFIG=$work/unused.yaml command hactl init --dir prod >/dev/null; }
 init
 sed -i 's/gpus: \[0, 1\]/gpus: [1, 2]/' prod/fleet.yaml # only init.yaml now tells which ports the servers have
 init
-find prod \( -name '*.pem' -o -name '*.key' \) -delete
+delete_certificates prod
 pack fleet prod
 
-hactl apply --help >/dev/null 2>&1 || exit 0 # the rest is new in 0.5.0
 mkdir -p "$work/spares/expected" "$work/spares/prod/secrets"
 cd "$work/spares"
 echo batch-key-0123456789abcdef >prod/secrets/batch
@@ -282,8 +276,34 @@ export CI_KEY=ci-key-0123456789abcdef HUB_TOKEN=token-from-a-variable
 init
 sed -i '/embed:/d' prod/fleet.yaml # init.yaml now has a history, and a step that is left to do
 init
-find prod \( -name '*.pem' -o -name '*.key' \) -delete
+delete_certificates prod
 pack spares prod
+
+mkdir -p "$work/across/expected" "$work/across/prod"
+cd "$work/across"
+cat >prod/fleet.yaml <<'END'
+version: 1
+hosts: [10.0.0.1, 10.0.0.2]
+witness: 10.0.0.3
+app_gates: [10.0.1.5, "10.0.1.6:/srv/shop/app-gate"]
+certificate_lifetime: 90d
+seal_secret: {env: FLEET_SECRET}
+models:
+  big:
+    preset: vllm
+    command: /opt/vllm/bin/vllm serve /srv/big -tp 2 -pp 2
+    across: [[10.0.0.1, 10.0.0.2]]
+    gpus: [0+1]
+    check: rocm-smi -d {gpu}
+  notes:
+    preset: grpc
+    command: /opt/notes -address 127.0.0.1:{port} -target 127.0.0.1:{port2} -certs {certs}
+    single_primary: true
+    check: off
+END
+FLEET_SECRET=seal-secret-0123456789abcdef init
+delete_certificates prod
+pack across prod
 
 # The host's node runs, but ssh does not reach it. So apply records a removed key in the cluster,
 # and the host keeps its old files.
@@ -317,10 +337,9 @@ sed -i '/old:/d' prod/fleet.yaml
 apply 2
 operator status -o json >expected/status.json || true # it has problems
 stop TERM
-find prod installed \( -name '*.pem' -o -name '*.key' \) -delete
+delete_certificates prod installed
 pack removed-keys data installed prod
 
-hactl reset --help >/dev/null 2>&1 || exit 0 # the rest is new in 0.6.0
 mkdir -p "$work/versions/expected" "$work/versions/prod"
 cd "$work/versions"
 cat >prod/fleet.yaml <<'END'
@@ -337,9 +356,9 @@ nodes+=($!)
 await operator model list
 sed -i 's/, old: \[client-key-old\]//' prod/fleet.yaml
 apply 2
-operator session -g hastate-fleet get revision --value | sed 's/"by":"[^"]*"/"by":"operator@example"/' >stored-revision.json
+operator session -g hastate-fleet get revision --value >stored-revision.json
 stop TERM
-find prod \( -name '*.pem' -o -name '*.key' \) -delete
+delete_certificates prod
 pack versions prod stored-revision.json
 
 rm -f "$out/contexts.yaml"
@@ -364,6 +383,23 @@ await shows GROUP_PHASE_SERVING primary chat
 hactl availability chat -o json >expected/availability.json
 stop TERM
 pack pool data
+
+# The records of a server that hangs and of a spare, and the baseline of a server that works.
+mkdir -p "$work/health/expected"
+cd "$work/health"
+run_node 1 --data-dir data --bootstrap-expect 1 --gate-listen 127.0.0.1:17015
+await shows GROUP_PHASE_SERVING primary chat
+await grep '"token_time_ns":[1-9]' data/baseline-chat.json
+run_node 2 --data-dir hung --replica --join "$HACTL_ENDPOINTS" --gate-listen 127.0.0.1:17025 --instance-stall-idle 2s
+run_node 3 --data-dir spare --replica --join "$HACTL_ENDPOINTS" --gate-listen 127.0.0.1:17035 --child-spare-gpus 0
+instance() { hactl group show chat -o json | jq -e ".instances[] | select(.node_id == \"$1\") | $2"; }
+await instance n2 '.state == "INSTANCE_STATE_READY"'
+curl -sSf -o /dev/null http://127.0.0.1:17023/fault -d '{"hang": "engine"}'
+await instance n2 '.code == "stalled"'
+await instance n3 .spare_state
+hactl group show chat -o json >expected/group.json
+stop TERM
+pack health data
 
 # The node's server crashes once. A script then stands in for the next binary of a reload: it passes
 # the check, saves what it is told, and declines, so the node goes on with its own binary.
