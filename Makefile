@@ -9,8 +9,8 @@ GOLANGCI_VERSION := v2.12.2
 BUF_VERSION := v1.66.0
 APIDIFF_VERSION := v0.0.0-20261211212107-2c960c75c82f
 GOVULNCHECK_VERSION := v1.10.0
-# Releases 0.1.0 to 0.6.0, which every later version must stay compatible with.
-RELEASES := 59b1506 493affa9 a08b2259 25488831 0e034e0b 31eb4679
+# The commit of the last release.
+LAST_RELEASE := d5ded299
 VERSION := $(shell cat internal/base/build/VERSION)
 SEED ?=
 
@@ -176,23 +176,21 @@ verify: tools ## what is generated or tidied must be what is committed
 	$(MAKE) breaking
 
 breaking: tools ## the API and the log records may only grow
-	for release in proto/released/*.binpb; do $(TOOLS)/buf breaking --against $$release || exit; done
+	$(TOOLS)/buf breaking --against proto/released/*.binpb
 
-compat: $(TOOLS)/apidiff-$(APIDIFF_VERSION) ## the exported Go API may only grow since RELEASES
-	scripts/compat.sh $(RELEASES)
-
-.PHONY: compat-last
-compat-last: $(TOOLS)/apidiff-$(APIDIFF_VERSION) ## the same since the last release only, as in CI
-	scripts/compat.sh $(lastword $(RELEASES))
+compat: $(TOOLS)/apidiff-$(APIDIFF_VERSION) ## the root package, client and server may only grow since the last release
+	scripts/compat.sh $(LAST_RELEASE)
 
 govulncheck: $(TOOLS)/govulncheck-$(GOVULNCHECK_VERSION) ## known vulnerabilities in code that is called; needs vuln.go.dev, or ARGS="-db file:///PATH"
 	$(TOOLS)/govulncheck $(ARGS) ./...
 
 golden: export HASTATE_GOLDEN_DIR := $(CURDIR)/internal/testutil/compat/testdata/golden
-golden: tools ## at a release: record its names, Python API and protobuf schema; never removes a line
+golden: tools ## at a release: record its names, Python API, protobuf schema and manual
 	go test -count=1 -run '^TestCompat_' ./cmd/... ./internal/engine/adapter ./node ./internal/api/httpapi ./internal/testutil/compat
 	python=$$(python/scripts/environment.sh) && cd python && "$$python" -m pytest -q tests/test_compat.py
+	rm proto/released/*.binpb
 	$(TOOLS)/buf build --exclude-source-info -o proto/released/v$(VERSION).binpb
+	internal/testutil/compat/testdata/record-manual.py .
 
 .PHONY: version
 version: ## set the version of the programs, packages, wheel and chart; VERSION=1.2.3

@@ -9,3 +9,6 @@ lint:
 breaking:
   use:
     - FILE
+  ignore_only:
+    FILE_SAME_GO_PACKAGE:
+      - proto/hastate/oip/v1/oip.proto # its Go package is internal
