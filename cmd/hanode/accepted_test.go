@@ -11,3 +11,5 @@ import (
 )
 
 func TestCompat_AcceptedCommands(t *testing.T) { compat.ReplayAccepted(t, "hanode", hanode) }
+
+func TestCompat_ManualCommands(t *testing.T) { compat.ParseManual(t, newRoot) }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package compat has the test helpers and data that hold the programs to what was released:
-// golden files of names that users depend on, and data written by release 0.1.0.
+// the last release's names and manual, and the data that each release stored.
 package compat
 
 import (

@@ -68,13 +68,6 @@ func TestFixture_Level3(t *testing.T) {
 	}
 }
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 // withLeader runs a one-node cluster for the duration of use.
 func withLeader(t *testing.T, cfg node.Config, use func(*node.Node)) {
 	t.Helper()
