@@ -167,9 +167,9 @@ func (r *Run) reportAway() {
 }
 
 // forceRestart returns the flag with which "hanode install" restarts a server whose node objects, if
-// the run is forced. A release without such objections does not have the flag.
-func (r *Run) forceRestart(h *host) []string {
-	if r.Force && h.facts["drains"] != "" && !h.needsPackage() {
+// the run is forced.
+func (r *Run) forceRestart() []string {
+	if r.Force {
 		return []string{"--force-restart"}
 	}
 	return nil

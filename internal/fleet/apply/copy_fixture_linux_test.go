@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
-	"testing/synctest"
 
 	"github.com/hastate/hastate/internal/fleet/provision"
 	"github.com/hastate/hastate/internal/fleet/seal"
@@ -46,7 +45,7 @@ func recordCopyFixture(t *testing.T, path string) {
 
 func TestCopy_OfVersion1Opens(t *testing.T) {
 	if *writeCopyFixture != "" {
-		synctest.Test(t, func(t *testing.T) { recordCopyFixture(t, *writeCopyFixture) })
+		inBubble(t, func(t *testing.T) { recordCopyFixture(t, *writeCopyFixture) })
 	}
 	data, err := os.ReadFile("testdata/copy-version1.json")
 	must(t, err)
@@ -61,7 +60,7 @@ func TestCopy_OfVersion1Opens(t *testing.T) {
 	var stored syncRecord
 	must(t, json.Unmarshal([]byte(fixture.Record), &stored))
 
-	synctest.Test(t, func(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
 		home := memdir.New(t)
 		must(t, os.WriteFile(filepath.Join(home, provision.FleetFile), []byte(fixture.FleetFile), 0o600))
 		dir, err := provision.OpenDirectory(home)

@@ -16,8 +16,9 @@
 //
 //  1. It reads each host's installed files, version and units over ssh (inspect.go, host.go).
 //  2. It reads the cluster's status and its recorded revision, if there is a cluster (cluster.go).
-//  3. It refuses a directory that is older than the fleet (inspect.go), a machine under another
-//     name (identity.go), and whatever would certainly fail on a host (preflight.go).
+//  3. It refuses a release that is too old (older_release.go), a directory that is older than the
+//     fleet (inspect.go), a machine under another name (identity.go), and whatever would certainly
+//     fail on a host (preflight.go).
 //  4. It derives the steps, and orders them so that the models stay available (plan.go). Those for
 //     hosts and models that have left the file are in removal.go, and those for model versions in
 //     versions.go. A change of CA is in trust.go, and the applications' bundles in app_gates.go.

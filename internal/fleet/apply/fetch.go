@@ -48,6 +48,9 @@ func Fetch(ctx context.Context, options Options, dir *provision.Directory, purpo
 	if err := r.inspectHosts(ctx); err != nil {
 		return nil, err
 	}
+	if err := r.refuseOlderRelease(); err != nil && purpose == ToApply {
+		return nil, err
+	}
 	c.Unreachable = r.Unreachable()
 	for _, h := range r.hosts {
 		c.logins[h.Address] = h.shell
@@ -208,7 +211,8 @@ func (c *Copy) rebuild(r *Run, incomplete []seal.Group, purpose Purpose) error {
 	return nil
 }
 
-// filesFromDirectory returns the installed files that the manifest lists. Release 0.3.0 wrote none.
+// filesFromDirectory returns the installed files that the manifest lists. A host that was set up by
+// hand has no manifest.
 func (h *host) filesFromDirectory() provision.Files {
 	if h.installed[".installed"] == "" {
 		return h.installed

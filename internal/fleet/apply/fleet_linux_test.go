@@ -14,7 +14,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
@@ -68,7 +67,7 @@ func (s *site) watchAvailability() {
 func TestRandomEdits(t *testing.T) {
 	for seed := range cmp.Or(*sequences, exhaustive.Pick[uint64](1, 10)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
 				s := newSite(t)
 				for i, edit := range fleetedits.Sequence(seed, exhaustive.Sample(3, 10)) {
 					s.tryEdit(edit)
@@ -113,7 +112,7 @@ func expectText(t *testing.T, got any, want ...string) {
 }
 
 func TestVersions_FirstRolloutAndBadVersion(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
 		s := newSite(t)
 		must(t, s.apply(t.Context(), chatFile("v1", "")))
 		s.watchAvailability()
@@ -132,7 +131,7 @@ func TestVersions_FirstRolloutAndBadVersion(t *testing.T) {
 }
 
 func TestVersions_FirstInstallLeavesNothingToDo(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
 		s := newSite(t)
 		file := chatFile("v1", "m:v1")
 		must(t, s.apply(t.Context(), file))
@@ -144,7 +143,7 @@ func TestVersions_FirstInstallLeavesNothingToDo(t *testing.T) {
 }
 
 func TestChangesByHand_AreReportedAndUndone(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
 		s := newSite(t)
 		ctx := t.Context()
 		file := chatFile("{version}", "m:v1")
@@ -177,7 +176,7 @@ func TestChangesByHand_AreReportedAndUndone(t *testing.T) {
 }
 
 func TestFirstRun_CanBeCorrected(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
 		s := newSite(t)
 		file := chatFile("v1", "m:v1")
 		// Only ssh reaches the witness at this address.
@@ -212,7 +211,7 @@ func TestFirstRun_CanBeCorrected(t *testing.T) {
 }
 
 func TestPreflight_ListsAllThatIsWrong(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
 		s := newSite(t)
 		s.machines["10.0.0.1"].failing = "name witness\nprogram /opt/vllm\nport 10.0.0.2 7001\n"
 		s.machines["10.0.0.1"].facts = "architecture x86_64\nfree:/run 0\n"
@@ -253,7 +252,7 @@ func TestPreflight_OnlyWarnsOfWhatMayWork(t *testing.T) {
 		{facts: "free:/var/lib 0\n", warning: "/var/lib has only 0 MiB"},
 	} {
 		t.Run(test.warning, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
 				s := newSite(t)
 				s.machines["10.0.0.1"].failing = test.failing
 				s.machines["10.0.0.1"].facts = test.facts
@@ -271,7 +270,7 @@ func TestPreflight_OnlyWarnsOfWhatMayWork(t *testing.T) {
 }
 
 func TestIdentity_WipedCloneJoins(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
 		s := newSite(t)
 		file := chatFile("v1", "")
 		must(t, s.apply(t.Context(), file))
@@ -282,7 +281,7 @@ func TestIdentity_WipedCloneJoins(t *testing.T) {
 }
 
 func TestPreflight_WaitsForAName(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
 		began := time.Now()
 		h := &host{}
 		h.standIn = func(_ context.Context, _ string, _ []string, questions []byte, stdout io.Writer) (err error) {

@@ -22,6 +22,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/spf13/pflag"
@@ -36,36 +37,69 @@ import (
 	"github.com/hastate/hastate/internal/status/problem"
 	"github.com/hastate/hastate/internal/testutil/memdir"
 	"github.com/hastate/hastate/internal/testutil/memnet"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
+// firstYear is when the fake time of each bubble begins.
+const firstYear = 2000
+
+// lans has a network for each bubble that can run at once, by year since firstYear.
+var lans [64]lan
+
+// freeLANs has the indexes of those that no test uses.
+var freeLANs = make(chan int, len(lans))
+
 func TestMain(m *testing.M) {
-	hosts := lan{}
-	for _, address := range []string{"10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", ""} {
-		memnet.Install()
-		hosts[address] = sockets.Substitute
+	for i := range lans {
+		lans[i] = lan{}
+		for _, address := range []string{"10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", ""} {
+			memnet.Install()
+			lans[i][address] = sockets.Substitute
+		}
+		freeLANs <- i
 	}
-	sockets.Substitute = hosts
+	sockets.Substitute = bubbleNetwork{}
 	debug.SetGCPercent(400) // on fake time, the tests are bound by CPU
 	m.Run()
+}
+
+// inBubble runs a test on fake time, in parallel with others that use the same addresses. A
+// goroutine cannot ask which bubble it is in, so each test gets a year of its own, which selects
+// its network.
+func inBubble(t *testing.T, test func(*testing.T)) {
+	t.Helper()
+	t.Parallel()
+	index := <-freeLANs
+	defer func() { freeLANs <- index }()
+	synctest.Test(t, func(t *testing.T) {
+		_ = retry.Sleep(t.Context(), time.Until(time.Now().UTC().AddDate(index, 0, 0))) // fake time
+		test(t)
+	})
 }
 
 // lan has an in-memory network for each host, so that all can use the same ports. The one for ""
 // has all other addresses.
 type lan map[string]sockets.Network
 
-func (l lan) of(address string) sockets.Network {
+// bubbleNetwork is the lan of the calling goroutine's bubble.
+type bubbleNetwork struct{}
+
+func (bubbleNetwork) of(address string) sockets.Network {
+	hosts := lans[time.Now().UTC().Year()-firstYear]
 	host, _, _ := net.SplitHostPort(address)
-	return cmp.Or(l[host], l[""])
+	return cmp.Or(hosts[host], hosts[""])
 }
 
-func (l lan) Active() bool { return l[""].Active() }
+func (bubbleNetwork) Active() bool { return wait.InBubble() }
 
-func (l lan) Listen(address string) (net.Listener, error) { return l.of(address).Listen(address) }
+func (b bubbleNetwork) Listen(address string) (net.Listener, error) {
+	return b.of(address).Listen(address)
+}
 
-func (l lan) Dial(ctx context.Context, dialer *net.Dialer, address string) (net.Conn, error) {
-	return l.of(address).Dial(ctx, dialer, address)
+func (b bubbleNetwork) Dial(ctx context.Context, dialer *net.Dialer, address string) (net.Conn, error) {
+	return b.of(address).Dial(ctx, dialer, address)
 }
 
 // site has hosts whose nodes are real, and run on fake time. ssh, the scripts, "hanode install" and
@@ -360,6 +394,7 @@ func (m *machine) start(dir string, kept *imitatedServer) error {
 		return err
 	}
 	cfg.DataDir = m.dataDir(dir)
+	cfg.LogStore = node.LogStoreBolt // a new log of segments would first fill two large files
 	cfg.Version = "test"
 	cfg.HTTPListen = ""
 	cfg.Gate = node.GateConfig{}

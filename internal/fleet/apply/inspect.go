@@ -3,6 +3,7 @@
 package apply
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,7 +33,8 @@ func Inspect(ctx context.Context, options Options) (r *Run, err error) {
 	} else {
 		err = r.inspectCluster(ctx)
 	}
-	if err != nil {
+	// An older host may be why the cluster does not respond, so that error comes first.
+	if err := cmp.Or(r.refuseOlderRelease(), err); err != nil {
 		return r, err
 	}
 	if err := r.checkIdentities(); err != nil {
@@ -46,6 +48,9 @@ func Inspect(ctx context.Context, options Options) (r *Run, err error) {
 		return r, err
 	}
 	if err := r.choosePackages(ctx); err != nil {
+		return r, err
+	}
+	if err := r.refuseOlderPackage(); err != nil {
 		return r, err
 	}
 	if err := r.preflight(ctx); err != nil {

@@ -25,6 +25,8 @@ type Package struct {
 	format string
 	// architecture has Go's spelling. It is "" if it is not known.
 	architecture string
+	// version is that of a .deb. For an .rpm it is the name, which usually has the version.
+	version string
 	// checksum is the SHA-256 of data, in hexadecimal.
 	checksum string
 	data     []byte
@@ -45,7 +47,8 @@ func newPackage(name string, data []byte) *Package {
 	return &Package{
 		name:         name,
 		format:       filepath.Ext(name),
-		architecture: architectureIn(cmp.Or(debpackage.Architecture(data), name)),
+		architecture: architectureIn(cmp.Or(debpackage.Field(data, "Architecture"), name)),
+		version:      cmp.Or(debpackage.Field(data, "Version"), name),
 		checksum:     fmt.Sprintf("%x", sha256.Sum256(data)),
 		data:         data,
 	}

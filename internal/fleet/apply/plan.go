@@ -192,7 +192,7 @@ func (r *Run) upgradeStep(h *host, summary string) Step {
 		if h.needsPackage() {
 			return r.installPackage(ctx, h)
 		}
-		return h.change(ctx, r.report, reloadScript, nil, r.forceRestart(h)...)
+		return h.change(ctx, r.report, reloadScript, nil, r.forceRestart()...)
 	}
 	return step
 }
@@ -293,6 +293,6 @@ func (r *Run) install(ctx context.Context, h *host) error {
 	}
 	// A first install is not forced, so that it refuses to replace what was set up by hand.
 	force := h.isInstalled() || r.Force
-	flags := append(r.forceRestart(h), fmt.Sprint("--force=", force))
+	flags := append(r.forceRestart(), fmt.Sprint("--force=", force))
 	return h.change(ctx, r.report, installScript, archive(r.withTrustInUse(files)), flags...)
 }

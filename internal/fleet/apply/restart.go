@@ -19,6 +19,9 @@ func Restart(ctx context.Context, options Options, group string, confirm func(qu
 	if err != nil {
 		return err
 	}
+	if err := r.refuseOlderRelease(); err != nil {
+		return err
+	}
 	servers := slices.DeleteFunc(r.installedServers(group), func(s server) bool { return len(s.Command) == 0 })
 	if len(servers) == 0 && r.Unreachable() != nil {
 		return r.Unreachable()
@@ -90,5 +93,5 @@ func (r *Run) restart(ctx context.Context, s server) error {
 	}
 	release := r.startSpares(ctx, []string{s.NodeID})
 	defer release()
-	return s.host.change(ctx, r.report, restartScript, nil, append([]string{s.Unit()}, r.forceRestart(s.host)...)...)
+	return s.host.change(ctx, r.report, restartScript, nil, append([]string{s.Unit()}, r.forceRestart()...)...)
 }

@@ -11,7 +11,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
@@ -42,7 +41,7 @@ func signAdminWith(t *testing.T, dir, name string) {
 // After a lockout, the hosts' CA file lists the applications' certificates themselves. That must not
 // make them CAs.
 func TestCertificates_ObtainNoOther(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
 		s := newSite(t)
 		file := chatFile("v1", "")
 		ann := s.newOperator("ann")

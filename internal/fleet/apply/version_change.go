@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"time"
 
@@ -48,13 +47,9 @@ type changingServer struct {
 	orderedAt time.Time
 }
 
-// checksAllDigests matches the releases whose nodes reject weights for a version that is known by
-// its name alone.
-var checksAllDigests = regexp.MustCompile(`^v0\.[0-5]\.`)
-
 // followsAlone reports whether the server's node can make the whole change by itself.
 func (s server) followsAlone() bool {
-	return s.FollowsGroup() && s.StartsLike(s.wanted()) && !checksAllDigests.MatchString(s.host.version())
+	return s.FollowsGroup() && s.StartsLike(s.wanted())
 }
 
 // do changes the version, and leaves no server pinned that a later step will not install.
@@ -277,7 +272,7 @@ func (c *versionChange) pin(ctx context.Context, s *changingServer, version stri
 	s.has = ""
 	s.pinned = true
 	c.touched = append(c.touched, h)
-	flags := append(c.forceRestart(h), "--force=true")
+	flags := append(c.forceRestart(), "--force=true")
 	if err := h.change(ctx, c.report, installScript, archive(files), flags...); err != nil {
 		return fmt.Errorf("%s with %s: %w", s.NodeID, version, err)
 	}

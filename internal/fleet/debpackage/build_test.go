@@ -20,8 +20,12 @@ func TestPack(t *testing.T) {
 	}
 	name, data, err := pack("../../..", programs, "arm64")
 	_, again, _ := pack("../../..", programs, "arm64")
-	if err != nil || Architecture(data) != "arm64" || !bytes.Equal(data, again) {
-		t.Fatalf("%v, architecture %q, repeatable: %v", err, Architecture(data), bytes.Equal(data, again))
+	architecture := Field(data, "Architecture")
+	if err != nil || architecture != "arm64" || !bytes.Equal(data, again) {
+		t.Fatalf("%v, architecture %q, repeatable: %v", err, architecture, bytes.Equal(data, again))
+	}
+	if version := Field(data, "Version"); name != "hastate_"+version+"_linux_arm64.deb" {
+		t.Errorf("%s has the version %q", name, version)
 	}
 	if _, _, err := pack(programs, programs, "arm64"); err == nil {
 		t.Error("a directory that is no checkout was accepted")

@@ -11,7 +11,6 @@ import (
 	"io"
 	"maps"
 	"path"
-	"regexp"
 	"slices"
 	"time"
 )
@@ -86,19 +85,16 @@ func (t tree) archive() []byte {
 	return data.Bytes()
 }
 
-var architectureField = regexp.MustCompile(`(?m)^Architecture: (\w+)`)
-
-// Architecture returns that of a .deb whose control files are compressed with gzip, as those of
-// hastate are. For anything else, it returns "".
-func Architecture(deb []byte) string {
+// Field returns a field of a .deb whose control files are compressed with gzip, as those of hastate
+// are. For anything else, it returns "".
+func Field(deb []byte, name string) string {
 	const controlOffset = len(arMagic) + arHeaderBytes + len(formatVersion) + arHeaderBytes
 	reader, err := gzip.NewReader(bytes.NewReader(deb[min(len(deb), controlOffset):]))
 	if err != nil {
 		return ""
 	}
 	control, _ := io.ReadAll(io.LimitReader(reader, 1<<20)) // it fails at the next member
-	if match := architectureField.FindSubmatch(control); match != nil {
-		return string(match[1])
-	}
-	return ""
+	_, rest, _ := bytes.Cut(control, []byte("\n"+name+": "))
+	value, _, _ := bytes.Cut(rest, []byte("\n"))
+	return string(value)
 }

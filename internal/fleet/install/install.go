@@ -9,9 +9,10 @@
 //
 //  1. NewPlan reads the directory, and derives the files to write (plan.go, service.go). It refuses
 //     another host's directory (checkHost), and invalid options (the caller's Validate).
-//  2. Plan.Install refuses to replace other files (checkConflicts), and checks the ports
-//     (ports.go). Then a copy of each unit runs "hanode install-check" on the new files, in the
-//     service's sandbox (check.go). That command calls CheckAccess (paths.go).
+//  2. Plan.Install refuses a running release that is too old (older_release.go) and other files
+//     (checkConflicts), and checks the ports (ports.go). Then a copy of each unit runs
+//     "hanode install-check" on the new files, in the service's sandbox (check.go). That command
+//     calls CheckAccess (paths.go).
 //  3. Apply writes the files and changes one unit at a time. If a node or its server fails, it
 //     restores the last configuration that worked (apply.go). It runs in a transient unit, so that
 //     a lost connection cannot leave a change half done.
@@ -58,6 +59,9 @@ type Force struct {
 
 // Install checks the plan against the host, and carries it out.
 func (p *Plan) Install(ctx context.Context, force Force, stdout, stderr io.Writer) error {
+	if err := refuseOlderRelease(ctx, append(installedServers(), HostUnit)); err != nil {
+		return err
+	}
 	if HostUnit.installedOptions().NodeID == "" {
 		_ = removeDrainMarks() // they are from an earlier use of the host, and usually there are none
 	}
@@ -113,6 +117,9 @@ func Upgrade(ctx context.Context, force Force, stdout io.Writer) error {
 	if len(next.Order) == 0 {
 		return errors.New("no node is running on this host")
 	}
+	if err := refuseOlderRelease(ctx, next.Order); err != nil {
+		return err
+	}
 
 	err = inWorkDir(func(work string) error { return applyDetached(ctx, next, work, stdout) })
 	if err != nil {
@@ -127,6 +134,9 @@ func Restart(ctx context.Context, name string, force Force, stdout io.Writer) er
 	for _, unit := range append(installedServers(), HostUnit) {
 		if unit.service() != name && unit.service() != name+".service" {
 			continue
+		}
+		if err := refuseOlderRelease(ctx, []Unit{unit}); err != nil {
+			return err
 		}
 		state := unitState{Active: true, Enabled: unit.property(ctx, "UnitFileState") == "enabled"}
 		next := change{hostState: hostState{Units: map[Unit]unitState{unit: state}}, Order: []Unit{unit}, Restart: true}

@@ -91,7 +91,7 @@ func (p *Plan) saveEdits(stderr io.Writer) error {
 		files, _ := filepath.Glob(unit.configDir() + "/*")
 		paths = append(paths, files...)
 	}
-	installed, _ := os.ReadFile(manifestPath) // release 0.3.0 wrote none
+	installed, _ := os.ReadFile(manifestPath) // there is none at first
 	for _, path := range paths {
 		old, err := os.ReadFile(path)
 		if err != nil || strings.Contains(string(installed), manifestLine(path, old)) {

@@ -7,7 +7,6 @@ package install
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -29,9 +28,6 @@ const (
 	// backupGroup owns a shared backup directory. Its ID is the same on all hosts, which the user's
 	// is not. It is in a range that neither useradd nor systemd allocates from.
 	backupGroup, backupGID = "hanode-backup", 60917
-	// gpuDropIn030 is the SHA-256 of release 0.3.0's gpu.conf. Any other content may be the
-	// operator's.
-	gpuDropIn030 = "59fbf7c8ba70937f76ace2c1bd5cbee13d2b2e03fc6ff880dad19c08e351485a"
 )
 
 // addDropIns opens the sandbox for the GPUs, and for the directories that the node and its server
@@ -45,7 +41,7 @@ func (in *installation) addDropIns(stderr io.Writer) error {
 	var settings, dependencies []string
 	if len(o.Child.Command) > 0 {
 		to := filepath.Join(dropInDir, "gpu.conf")
-		if old, err := os.ReadFile(to); err != nil || fmt.Sprintf("%x", sha256.Sum256(old)) == gpuDropIn030 {
+		if _, err := os.Stat(to); err != nil { // an existing one may have been edited
 			in.files[to], err = os.ReadFile(filepath.Join(shareDir, "gpu.conf"))
 			if err != nil {
 				return fmt.Errorf("install the hastate package first: %w", err)

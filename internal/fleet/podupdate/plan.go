@@ -61,7 +61,7 @@ type release struct {
 }
 
 // newRelease adds the cluster's status, which may be nil, to the pods. Readiness alone would not
-// do: it lags, and in pods of chart 0.2.0 it ignores the model server.
+// do: it lags, and the values may give the pods a probe that ignores the model server.
 func newRelease(pods []pod, status *pb.StatusResponse) release {
 	r := release{pods: pods}
 	if status.GetLeaderId() == "" {

@@ -1,0 +1,77 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package apply
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/hastate/hastate/internal/fleet/provision"
+	"github.com/hastate/hastate/internal/state/feature"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+func TestOlderRelease_OnAHost(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newSite(t)
+		file := chatFile("v1", "")
+		old := s.machines["10.0.0.2"]
+
+		// A host without a node only needs the package.
+		old.facts = "version hanode v0.6.0\n"
+		expectText(t, s.apply(t.Context(), file), "hastate v0.6.0 on 10.0.0.2 is older than 0.7.0")
+		options := s.options(file)
+		options.Packages = []*Package{newPackage("hastate_0.7.0_linux_amd64.deb", nil)}
+		_, err := Inspect(t.Context(), options)
+		must(t, err)
+
+		old.facts = "version hanode v0.7.0-devel\n"
+		must(t, s.apply(t.Context(), file))
+
+		old.facts = "version hanode v0.6.0-devel-31eb4679\n"
+		forced := s.options(file)
+		forced.Packages = options.Packages
+		forced.Force = true
+		r, applyErr := Inspect(t.Context(), forced)
+		r.Close(t.Context())
+		dir, err := provision.OpenDirectory(s.dir)
+		must(t, err)
+		_, fetchErr := Fetch(t.Context(), forced, dir, ToApply)
+		for _, err := range []error{fetchErr, applyErr, Restart(t.Context(), forced, "chat", nil)} {
+			expectText(t, err, "on 10.0.0.2 is older than 0.7.0", "to 0.7.0 first")
+		}
+	})
+}
+
+func TestOlderRelease_InTheCluster(t *testing.T) {
+	for _, test := range []struct {
+		level     uint32
+		reachable bool
+		refused   bool
+	}{
+		{level: 3, reachable: true, refused: true},
+		{level: 3, reachable: false, refused: false},
+		{level: 4, reachable: true, refused: false},
+	} {
+		r := &Run{status: &pb.StatusResponse{
+			Members:       []*pb.Member{{NodeId: "a", Reachable: test.reachable}},
+			FeatureLevels: &pb.FeatureLevels{Cluster: 3, Members: map[string]uint32{"a": test.level}},
+		}}
+		if err := r.refuseOlderRelease(); errors.Is(err, feature.ErrOlderPeer) != test.refused {
+			t.Errorf("%+v: %v", test, err)
+		}
+	}
+}
+
+func TestOlderRelease_InAPackage(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newSite(t)
+		for _, name := range []string{"hastate_0.6.0_linux_amd64.deb", "hastate-0.5.0-1.x86_64.rpm"} {
+			options := s.options(chatFile("v1", ""))
+			options.Packages = []*Package{newPackage(name, nil)}
+			options.Force = true
+			_, err := Inspect(t.Context(), options)
+			expectText(t, err, name+" is older than 0.7.0")
+		}
+	})
+}
