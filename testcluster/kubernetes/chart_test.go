@@ -41,8 +41,7 @@ func render(t *testing.T, flags string) manifests {
 	}
 }
 
-// dig follows a dotted path of keys and indexes, also into text that is YAML. A slash stands for a
-// dot in a key.
+// dig follows a dotted path of keys and indexes, also into text that is YAML.
 func dig(value any, path string) any {
 	for key := range strings.SplitSeq(path, ".") {
 		if text, ok := value.(string); ok {
@@ -51,7 +50,7 @@ func dig(value any, path string) any {
 		}
 		switch v := value.(type) {
 		case map[string]any:
-			value = v[strings.ReplaceAll(key, "/", ".")]
+			value = v[key]
 		case []any:
 			value = nil
 			if i, err := strconv.Atoi(key); err == nil && i < len(v) {
@@ -81,7 +80,7 @@ func (m manifests) list(objectAndPath string) []string {
 const (
 	pod     = "StatefulSet/llm spec.template.spec."
 	server  = pod + "containers.0."
-	config  = "ConfigMap/llm data.hanode/yaml"
+	config  = "StatefulSet/llm spec.template.metadata.annotations.hastate/config"
 	witness = "StatefulSet/llm-witness spec.template."
 	absent  = "<nil>"
 	// stopSeconds is the gate's stop timeout, which includes the drain and the handoff, and the
@@ -187,13 +186,13 @@ func TestChart_Values(t *testing.T) {
 			pod + "volumes.4.persistentVolumeClaim.claimName": "weights",
 			server + "volumeMounts.5.mountPath":               "/models",
 		}},
-		"readiness of 0.2.0": {
+		"plain readiness": {
 			"--set readinessProbe.httpGet.path=/readyz",
 			map[string]any{server + "readinessProbe.httpGet.path": "/readyz?budget=true"},
 		},
-		"image of 0.2.0": {
-			"--set image.tag=0.2.0",
-			map[string]any{"Deployment/llm-updater kind": absent, "StatefulSet/llm spec.updateStrategy": absent},
+		"image of the last release": {
+			"--set image.tag=0.7.0",
+			map[string]any{"Deployment/llm-updater kind": "Deployment"},
 		},
 		"separate backup credentials": {
 			"--set backup.s3.credentialsSecretName=s3,backup.s3.credentialsForBackupsOnly=true",
@@ -323,6 +322,7 @@ func TestChart_BadValues(t *testing.T) {
 		"replicas=2,witness.enabled=true,updater.enabled=false": "a witness needs the updater",
 		"models.size=1Gi,models.existingClaim=a":                "only one of",
 		"backup.s3.credentialsForBackupsOnly=true":              "needs backup.s3.credentialsSecretName",
+		"image.tag=0.6.0":                      "older than 0.7.0",
 		"replicaCount=5":                       "replicaCount",
 		"tls.mode=off":                         "mode",
 		"tls.certManager.issuerRef.name=a":     "unless tls.mode is certManager",

@@ -17,7 +17,7 @@ import (
 var (
 	inCluster = flag.Bool("cluster", false, "set by run.sh: kubectl and helm reach a cluster that this test may change")
 	only      = flag.String("steps", "",
-		"steps to run, comma-separated (default: all); those before from-0.2.0 need install")
+		"steps to run, comma-separated (default: all); those before from-release need install")
 )
 
 func TestKubernetes(t *testing.T) {
@@ -39,7 +39,7 @@ func TestKubernetes(t *testing.T) {
 		{"scale-again", r.scaleAgain},
 		{"rollback", r.rollback},
 		{"lose-volume", r.loseVolume},
-		{"from-0.2.0", r.fromRelease},
+		{"from-release", r.fromRelease},
 		{"witness", r.witness},
 		{"custom-resources", customResources},
 		{"example-server", exampleServer},

@@ -25,10 +25,10 @@ CGO_ENABLED=0 go build -o "$WORK/bin/" ./cmd/hanode ./cmd/hactl ./examples/fakee
 go test -c -tags kubernetes -o "$WORK/bin/kubernetes.test" ./testcluster/kubernetes
 deploy/container/context.sh "$WORK/bin" "$WORK/image"
 
-# Release 0.2.0, to upgrade from.
+# The last release, to upgrade from.
 released=$WORK/state/released
 mkdir "$released"
-git archive 493affa9 | tar -x -C "$released"
+git archive d5ded299 | tar -x -C "$released"
 CGO_ENABLED=0 go -C "$released" build -buildvcs=false -o bin/ ./cmd/hanode ./cmd/hactl
 "$released/deploy/container/context.sh" "$released/bin" "$released/image"
 

@@ -149,12 +149,24 @@ func wantClaimsKept(t *testing.T) {
 	apply("statefulset.yaml", advice, "apply", "--dry-run=server")
 }
 
-// fromRelease upgrades a release of 0.2.0 with its values: first the chart alone, then the image.
+// fromRelease upgrades the last release with its values: first the chart alone, then the image.
 func (r *release) fromRelease(t *testing.T) {
 	t.Helper()
 	*r = release{}
 	r.installChart(t, os.Getenv("WORK")+"/state/released/deploy/helm/hastate", "--set",
 		"image.repository=localhost/released")
+
+	// The chart knows the installed one by this label.
+	labelAs := func(version string) {
+		run(t, "kubectl", "label", "--overwrite", "statefulset/llm", "app.kubernetes.io/version="+version)
+	}
+	labelAs("0.6.0")
+	_, err := try(t, "", "helm", "upgrade", "llm", chart, "--reuse-values")
+	if err == nil || !strings.Contains(err.Error(), "older than 0.7.0") {
+		t.Errorf("upgrading an older chart: %v", err)
+	}
+	labelAs("0.7.0")
+
 	r.underLoad(t, func() {
 		upgrade(t)
 		r.settled(t, 3)
@@ -168,7 +180,7 @@ func (r *release) fromRelease(t *testing.T) {
 	run(t, "kubectl", "get", "deployment/llm-updater", "pvc/llm-0-models")
 	wantClaimsKept(t)
 	wantSession(t)
-	_, err := try(t, "", "helm", "upgrade", "llm", chart, "--reuse-values", "--set", "fullnameOverride=other")
+	_, err = try(t, "", "helm", "upgrade", "llm", chart, "--reuse-values", "--set", "fullnameOverride=other")
 	if err == nil || !strings.Contains(err.Error(), "cannot change") {
 		t.Errorf("renaming the release: %v", err)
 	}

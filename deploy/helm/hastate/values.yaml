@@ -17,7 +17,7 @@ witness:
 
 # A small Deployment that replaces outdated pods only when the cluster can spare them. It needs a Role.
 updater:
-  # auto: unless image is still that of 0.2.0. false: Kubernetes replaces pods, even while one is down.
+  # auto or true: on. false: Kubernetes replaces pods, even while one is down.
   enabled: auto
 
 # Prefix of all names. Empty: the release name.

@@ -54,7 +54,7 @@ securityContext:
   capabilities: {drop: [ALL]}
 {{- end -}}
 
-{{- /* With --reuse-values, the values that 0.2.0 lacks have no defaults: read them as (.Values.a).b. */ -}}
+{{- /* With --reuse-values, values that were added since the install have no defaults: read them as (.Values.a).b. */ -}}
 {{- define "hastate.members" -}}
 {{- $name := include "hastate.name" . -}}
 {{- range $i := until (int .Values.replicas) }}{{ if $i }} {{ end }}{{ $name }}-{{ $i }}{{ end -}}
@@ -83,21 +83,9 @@ securityContext:
 {{ list .Values .Chart.Version | toJson | sha256sum }}
 {{- end -}}
 
-{{- /* Not empty if the values pin the hastate image of 0.2.0: by its tag, or because that chart ran it. */ -}}
-{{- define "hastate.oldImage" -}}
-{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "hastate.name" .) -}}
-{{- $old := dig "metadata" "annotations" "hastate/old-image" "" $live -}}
-{{- if eq (dig "metadata" "labels" "app.kubernetes.io/version" "" $live) "0.2.0" -}}
-{{- $old = (first $live.spec.template.spec.initContainers).image -}}
-{{- end -}}
-{{- if and (ne (toString (.Values.updater).enabled) "true") (or (eq $old (include "hastate.image" .)) (regexMatch "^v?0[.]2[.]0($|[@-])" (toString .Values.image.tag))) -}}
-true
-{{- end -}}
-{{- end -}}
-
 {{- /* Not empty if the updater replaces pods instead of the StatefulSet controller. */ -}}
 {{- define "hastate.hasUpdater" -}}
-{{- if not (or (eq (toString (.Values.updater).enabled) "false") (include "hastate.oldImage" .)) }}true{{ end -}}
+{{- if ne (toString (.Values.updater).enabled) "false" }}true{{ end -}}
 {{- end -}}
 
 {{- /*

@@ -37,9 +37,9 @@ keeps what hanode may need: the environment, and volumes with keys or configurat
 {{- $models := .Values.models | default dict }}
 {{- $ownEnv := list }}
 {{- range $server.env }}{{ $ownEnv = append $ownEnv .name }}{{ end }}
-{{- /* Values of 0.2.0 have one of two paths that would blind the disruption budget. */}}
+{{- /* Either of these two paths would blind the disruption budget. */}}
 {{- $readiness := deepCopy (.Values.readinessProbe | default dict) }}
-{{- if and (has ($readiness.httpGet).path (list "/readyz" "/livez")) (not (include "hastate.oldImage" .)) }}
+{{- if has ($readiness.httpGet).path (list "/readyz" "/livez") }}
 {{- $_ := set $readiness.httpGet "path" "/readyz?budget=true" }}
 {{- end }}
 metadata:

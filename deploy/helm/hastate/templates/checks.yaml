@@ -21,31 +21,18 @@
 {{- fail "with a witness, the name may have at most 44 characters: set fullnameOverride" }}
 {{- end }}
 {{- if not (include "hastate.hasUpdater" .) }}
-{{- fail "a witness needs the updater, and so an image of version 0.3.0 or later: Kubernetes would restart it together with a server" }}
+{{- fail "a witness needs the updater: Kubernetes would restart it together with a server" }}
 {{- end }}
 {{- end }}
 {{- if and (.Values.models).size (.Values.models).existingClaim }}
 {{- fail "set only one of models.size and models.existingClaim" }}
 {{- end }}
-{{- if and .Values.backup.s3.credentialsForBackupsOnly (or (not .Values.backup.s3.credentialsSecretName) (include "hastate.oldImage" .)) }}
-{{- fail "backup.s3.credentialsForBackupsOnly needs backup.s3.credentialsSecretName, and an image of version 0.3.0 or later" }}
+{{- if and .Values.backup.s3.credentialsForBackupsOnly (not .Values.backup.s3.credentialsSecretName) }}
+{{- fail "backup.s3.credentialsForBackupsOnly needs backup.s3.credentialsSecretName" }}
 {{- end }}
 
 {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
 {{- $labels := .spec.selector.matchLabels | default dict }}
-{{- if and (eq .metadata.name $name) (include "hastate.oldImage" $) (ne (toString ($.Values.updater).enabled) "false") }}
-{{- /* The controller starts with the last pod, so only that one may be down. */}}
-{{- range until (sub .spec.replicas 1 | int) }}
-{{- $pod := printf "%s-%d" $name . }}
-{{- $ready := false }}
-{{- range lookup "v1" "Pod" $.Release.Namespace $pod | dig "status" "conditions" list }}
-{{- $ready = or $ready (and (eq .type "Ready") (eq .status "True")) }}
-{{- end }}
-{{- if not $ready }}
-{{- fail (printf "%s is not ready, and with the image of 0.2.0 an upgrade would stop a second pod: set a newer image.tag, or updater.enabled=false to go ahead" $pod) }}
-{{- end }}
-{{- end }}
-{{- end }}
 {{- /* A parent chart may have several clusters in one release. */}}
 {{- if and $.Chart.IsRoot (deepEqual $labels (include "hastate.selector" $ | fromYaml)) (ne .metadata.name $name) }}
 {{- fail (printf "fullnameOverride cannot change: that would replace the cluster %s with an empty one" .metadata.name) }}

@@ -9,9 +9,6 @@ data:
   # Only all pods together can bootstrap, so new or wiped pods cannot start a second cluster.
   # The number is kept out of the pod template, so that scaling restarts no pod.
   bootstrap-expect: {{ include "hastate.members" . | splitList " " | len | quote }}
-  # For pods of chart 0.2.0. Newer ones have their own copy.
-  hanode.yaml: |
-    {{- include "hastate.config" . | nindent 4 }}
   hactl.yaml: |
     current: local
     contexts:

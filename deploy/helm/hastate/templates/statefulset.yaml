@@ -12,9 +12,6 @@ metadata:
   labels: {{- include "hastate.labels" . | nindent 4 }}
   annotations:
     checksum/release: {{ include "hastate.checksum" . | quote }}
-    {{- if include "hastate.oldImage" . }}
-    hastate/old-image: {{ include "hastate.image" . | quote }}
-    {{- end }}
 spec:
   replicas: {{ ternary 1 (int .Values.replicas) $witness }}
   serviceName: {{ include "hastate.name" . }}-nodes

@@ -59,7 +59,6 @@ spec:
             {{- range $i, $set := ternary $sets (list $name) (not (empty (.Values.witness).enabled)) }}
             {{- $_ := include "hastate.claims" (list $ (eq $i 1)) | fromJson | include "hastate.claimTemplates" | fromYaml | set $specs $set }}
             {{- end }}
-            # Not a flag, because the image may be that of 0.3.0.
             - {name: CLAIM_TEMPLATES, value: {{ toJson $specs | quote }}}
           command: [/usr/local/bin/hactl, chart, prepare, "--statefulsets={{ join "," $sets }}"]
           args: {{- include "hastate.nonMembers" . | nindent 12 }}
