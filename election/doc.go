@@ -16,6 +16,6 @@
 // The tests named StateSpace drive these functions through every interleaving of
 // small clusters, and find two primaries as soon as one of the rules is left out.
 //
-// Profile and its presets are a supported API, as part of node.Config. The rest of this package is
-// kept for compatibility only.
+// Profile and its presets are a supported API, as part of node.Config. The rest of this package may
+// change in any release.
 package election

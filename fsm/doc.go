@@ -13,6 +13,5 @@
 // Records that a Machine gives out are shared and never changed after they
 // were published: callers keep them, and clone before they change one.
 //
-// This package is kept for compatibility only: its exported names keep working, but new programs
-// should use packages node and client.
+// This package is not a supported API: use packages node and client.
 package fsm

@@ -3,7 +3,8 @@
 // Package gate has the types with which a program that embeds a node configures the node's gate.
 // Set [Settings] in node.GateConfig.
 //
-// Each type is an alias. Its fields are described at the type that it names.
+// This package is a supported API. Each type is an alias, and its fields are described at the type
+// that it names.
 package gate
 
 import "github.com/hastate/hastate/internal/gate/proxy"

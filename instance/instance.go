@@ -3,7 +3,8 @@
 // Package instance has the types with which a program that embeds a node attaches a model server.
 // Set a [Config] as node.InstanceConfig.Attach.
 //
-// Each type is an alias. Its fields are described at the type that it names.
+// This package is a supported API. Each type is an alias, and its fields are described at the type
+// that it names.
 package instance
 
 import "github.com/hastate/hastate/internal/engine/adapter"

@@ -11,6 +11,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/instance"
 )
 
 const module = "github.com/hastate/hastate"
@@ -27,17 +30,28 @@ func readFile(t *testing.T, path string) []byte {
 // Each field of Config is for tests only, or is set by the embedder and needs no internal type.
 func TestEmbedding_EveryField(t *testing.T) {
 	testOnly := []string{"Config.Clock", "Config.Faults"}
-	// Only hastate's own instances set this field. An embedder's leave it empty.
-	const ownOnly = "Config.Instances.Open.Watch.Code"
-	// An internal type that has an alias in this package can be named.
+	// The node sets these fields, or only hastate's own adapters and tests do.
+	ownOnly := []string{
+		"Config.Instances.Attach.Server", "Config.Instances.Attach.Work",
+		"Config.Instances.Open.Watch.Code", "Config.Instances.Open.Watch.Suspicion",
+	}
+	// An internal type can be named if a public package has an alias for it.
 	aliased := []reflect.Type{
 		reflect.TypeFor[LogStoreKind](), reflect.TypeFor[LeaseChange](), reflect.TypeFor[Instant](),
+		reflect.TypeFor[gate.Settings](), reflect.TypeFor[gate.Route](), reflect.TypeFor[gate.GroupPaths](),
+		reflect.TypeFor[gate.Balance](), reflect.TypeFor[gate.Fallback](), reflect.TypeFor[gate.ClientLimits](),
+		reflect.TypeFor[gate.ResponseLimits](), reflect.TypeFor[gate.Warming](), reflect.TypeFor[gate.Limits](),
+		reflect.TypeFor[gate.APIKeys](),
+		reflect.TypeFor[instance.Config](), reflect.TypeFor[instance.Fence](), reflect.TypeFor[instance.Standby](),
+		reflect.TypeFor[instance.Hooks](), reflect.TypeFor[instance.Stall](), reflect.TypeFor[instance.Canary](),
+		reflect.TypeFor[instance.Instance](), reflect.TypeFor[instance.Info](), reflect.TypeFor[instance.Status](),
+		reflect.TypeFor[instance.Promotion](), reflect.TypeFor[instance.Demotion](),
 	}
 	embedder, seen := string(readFile(t, "testdata/embedder/main.go")), map[reflect.Type]bool{}
 	var check func(path string, typ reflect.Type)
 	check = func(path string, typ reflect.Type) {
 		pkg := typ.PkgPath()
-		isExempt := slices.Contains(testOnly, path) || path == ownOnly
+		isExempt := slices.Contains(testOnly, path) || slices.Contains(ownOnly, path)
 		if isExempt || seen[typ] || pkg != "" && !strings.HasPrefix(pkg, module) {
 			return
 		}
@@ -91,7 +105,7 @@ func TestPublicPackages_StateTheirSupport(t *testing.T) {
 	}
 	root, _ := filepath.Abs("..")
 	notProduct := regexp.MustCompile(`^/(examples|testcluster|bench)\b|/internal\b`)
-	says := regexp.MustCompile(`(?m)^//.*(supported[ /\n]+API|compatibility[ /\n]+only).*\n(//.*\n)*package `)
+	says := regexp.MustCompile(`(?m)^//.*supported[ /\n]+API.*\n(//.*\n)*package `)
 	for dir := range strings.Lines(string(out)) {
 		dir = strings.TrimSpace(dir)
 		if notProduct.MatchString(strings.TrimPrefix(dir, root)) {
@@ -99,7 +113,7 @@ func TestPublicPackages_StateTheirSupport(t *testing.T) {
 		}
 		files, _ := filepath.Glob(filepath.Join(dir, "*.go"))
 		if !slices.ContainsFunc(files, func(file string) bool { return says.Match(readFile(t, file)) }) {
-			t.Errorf(`%s: the package comment says neither "supported API" nor "compatibility only"`, dir)
+			t.Errorf(`%s: the package comment does not say whether it is a "supported API"`, dir)
 		}
 	}
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/base/sockets"
 )
 
 const (
@@ -90,6 +91,9 @@ func (c Config) findExposed() (lines []string) {
 // listensOnAll reports whether one of the kernel's socket tables has a listener on the wildcard
 // address.
 func listensOnAll(table string, port int) bool {
+	if sockets.Substituted() {
+		return false // the kernel's ports are not those of the in-memory network
+	}
 	file, err := os.Open("/proc/net/" + table)
 	if err != nil {
 		return false // it is not Linux, or has no IPv6

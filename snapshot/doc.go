@@ -11,6 +11,5 @@
 // then becomes visible (a received snapshot); once the state machine has taken it
 // over, its data is dropped and it is live like the others.
 //
-// This package is kept for compatibility only: its exported names keep working, but new programs
-// should use packages node and client.
+// This package is not a supported API: use packages node and client.
 package snapshot

@@ -6,5 +6,5 @@
 // invariants: one leader per term, growing epochs, at most one valid lease at
 // any instant, equal states on all nodes, and no goroutine left behind.
 //
-// This package and those below it serve hastate's own tests, and are kept for compatibility only.
+// This package and those below it serve hastate's own tests, and are not a supported API.
 package testcluster

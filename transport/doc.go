@@ -55,6 +55,5 @@
 // before the request can leave. The clock is this node's own, and it counts on
 // through a suspend.
 //
-// This package is kept for compatibility only: its exported names keep working, but new programs
-// should use packages node and client.
+// This package is not a supported API: use packages node and client.
 package transport

@@ -22,8 +22,8 @@ func TestOrdinaryBuildHasNoFaultInjection(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := strings.Contains(string(out), "hastate/testcluster"); got != want {
-			t.Errorf("built with tags %q: testcluster is linked: %t, want %t", tags, got, want)
+		if got := strings.Contains(string(out), "hastate/internal/testutil"); got != want {
+			t.Errorf("built with tags %q: test code is linked: %t, want %t", tags, got, want)
 		}
 	}
 }

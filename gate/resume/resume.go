@@ -2,6 +2,8 @@
 
 // Package resume names the ways in which a gate lets running requests survive their server.
 // A program that embeds a node sets a Mode in gate.Settings.
+//
+// This package is a supported API.
 package resume
 
 import (

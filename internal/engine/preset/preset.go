@@ -7,8 +7,6 @@
 //
 // What a server shows is judged elsewhere (package tracker): a Look is one answer, and
 // one slow answer proves nothing.
-//
-// This package is a supported API: programs that embed a node use it in node.Config.
 package preset
 
 import (

@@ -19,7 +19,4 @@
 //
 // While a rollout is under way, and after a way back that was given up, either of its two models
 // will do for a primary: Wanted and Fit tell the nodes and the coordinator.
-//
-// This package is kept for compatibility only: its exported names keep working, but new programs
-// should use packages node and client.
 package rollout
