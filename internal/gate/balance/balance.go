@@ -284,3 +284,8 @@ func Reserve(servers []Server) (largest string, left int, ok bool) {
 	s := slices.MaxFunc(servers, func(a, b Server) int { return a.Capacity - b.Capacity })
 	return s.Node, left - s.Capacity, true
 }
+
+// Index returns the position of a node among the servers, or -1.
+func Index(servers []Server, node string) int {
+	return slices.IndexFunc(servers, func(s Server) bool { return s.Node == node })
+}

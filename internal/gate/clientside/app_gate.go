@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -26,7 +27,7 @@ import (
 // PollAll starts to ask the members of all pools for the reports that AwaitReports waits for.
 func (g *Gate) PollAll() {
 	for _, pool := range g.pools {
-		pool.poll(0, 0)
+		pool.PollAll()
 	}
 }
 
@@ -36,19 +37,8 @@ func (g *Gate) AwaitReports(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, protocol.PollTimeout)
 	defer cancel()
 	for _, pool := range g.pools {
-		for _, node := range pool.members() {
-			_ = retry.Poll(ctx, time.Millisecond, func() bool { return !pool.awaitsReport(node) })
-		}
+		pool.AwaitReports(ctx)
 	}
-}
-
-// awaitsReport reports whether a poll of a node is in flight and worth waiting for. A silent node
-// is worth waiting for only while no server accepts requests.
-func (p *pool) awaitsReport(node string) bool {
-	if !p.gates.Polling(node, p.group) {
-		return false
-	}
-	return !p.silent(node) || len(p.servers()) == 0
 }
 
 // FollowDrains moves streams off draining primaries until ctx ends. A primary has no way to call an
@@ -103,7 +93,7 @@ func (g *Gate) relayFallback(
 ) (*http.Response, *protocol.Failure) {
 	member, found := g.reachableMember(ctx)
 	if !found {
-		return nil, unavailable("no member can be reached, and only members may use the fallback URL")
+		return nil, protocol.Unavailable("no member can be reached, and only members may use the fallback URL")
 	}
 
 	req, failure := g.buildRequest(ctx, call, target{node: member}, out)
@@ -201,4 +191,20 @@ func (g *Gate) askMember(
 		return nil, errors.New(reason)
 	}
 	return nil, &responses.Error{Status: res.StatusCode, Message: reason}
+}
+
+// membersServingFirst returns the members, starting with a group's pool, to which the gate has open
+// connections.
+func (g *Gate) membersServingFirst(group string) []string {
+	var nodes []string
+	servers, _ := g.Pool(group)
+	for _, server := range servers {
+		nodes = append(nodes, server.Node)
+	}
+	for _, member := range g.members() {
+		if !slices.Contains(nodes, member) {
+			nodes = append(nodes, member)
+		}
+	}
+	return nodes
 }

@@ -4,7 +4,6 @@ package clientside
 
 import (
 	"context"
-	"fmt"
 	"net/http"
 	"strconv"
 	"strings"
@@ -52,7 +51,11 @@ func (g *Gate) runAttempt(
 		if g.cfg.IsApp {
 			return g.relayFallback(ctx, call, dest, out)
 		}
-		return g.sendToURL(ctx, call, dest, out)
+		res, failure := g.fallbackURLs.Send(ctx, call.Exchange, out)
+		if failure != nil {
+			return nil, failure
+		}
+		return res, g.accept(ctx, call, dest, res, nil)
 	}
 
 	req, failure := g.buildRequest(ctx, call, dest, out)
@@ -117,7 +120,7 @@ func (g *Gate) buildRequest(
 
 	peer, known := g.cfg.Cluster.Peer(dest.node)
 	if !known {
-		return nil, unavailable("the gate of node " + dest.node + " is not known: start it with --gate-listen")
+		return nil, protocol.Unavailable("the gate of node " + dest.node + " is not known: start it with --gate-listen")
 	}
 	req.URL.Host = upstream.PoolName(peer, dest.node)
 	req.Header.Set(protocol.HeaderPass, peer.Pass)
@@ -208,7 +211,7 @@ func (g *Gate) beforeSend(call *call, dest target, req *http.Request) *protocol.
 
 		// A server that blocks while it works misses the check. The pool knows whether it hangs.
 		timedOut := health == http.StatusGatewayTimeout
-		if timedOut && lostIt && dest.balanced && g.pools[call.Group].accepts(dest.name(g.cfg.Node)) {
+		if timedOut && lostIt && dest.balanced && g.pools[call.Group].Accepts(dest.name(g.cfg.Node)) {
 			call.extendHold()
 		}
 		mayBeBusy := timedOut && !lostIt
@@ -226,9 +229,9 @@ func (g *Gate) beforeSend(call *call, dest target, req *http.Request) *protocol.
 // failedCheck returns the failure for the status of a health check, as upstream.Channel.Health gives it.
 func failedCheck(health int) *protocol.Failure {
 	if health != http.StatusBadGateway && health != http.StatusGatewayTimeout {
-		return unavailable("the model server's engine has failed")
+		return protocol.Unavailable("the model server's engine has failed")
 	}
-	return unavailable("the model server cannot be reached")
+	return protocol.Unavailable("the model server cannot be reached")
 }
 
 // sendToGate sends a request to the gate of another node. It returns the response of the model
@@ -298,8 +301,8 @@ func (g *Gate) accept(
 		call.visit.Accept(ctx, res)
 	} else {
 		call.Accept(ctx, call.attempt, dest.name(g.cfg.Node), res)
-		if dest.balanced && call.balancing.WantsLoad {
-			g.noteLoad(dest.node, call.Group, load)
+		if dest.balanced {
+			call.balancing.NoteLoad(dest.node, load)
 		}
 	}
 
@@ -310,23 +313,12 @@ func (g *Gate) accept(
 		res.Header.Set(protocol.HeaderFallback, dest.fallback)
 		g.countFallback(call, dest, "served")
 	case dest.balanced:
-		// Forget the search for this slot. If the stream moves later, it searches again.
-		call.balancing.full = nil
-		call.balancing.Waited = false
-		call.slot.responded = true
+		call.balancing.Responded()
 		if call.NeedsSlot() {
-			g.metrics.balanced.Add(1, call.Group, call.Result.Node, call.balancing.choice)
+			g.metrics.balanced.Add(1, call.Group, call.Result.Node, call.balancing.Choice())
 		}
 	}
 	return nil
-}
-
-// noteLoad updates a server's report with load, a value of protocol.HeaderLoad.
-func (g *Gate) noteLoad(node, group, load string) {
-	var running, own int
-	if _, err := fmt.Sscan(load, &running, &own); err == nil {
-		g.gates.SetLoad(node, group, running, own)
-	}
 }
 
 // sideChannel returns a channel to the server of an attempt, for the gate's own requests such as
@@ -338,6 +330,3 @@ func (g *Gate) sideChannel(dest target, attempt *http.Request) upstream.Channel 
 	}
 	return channel
 }
-
-// unavailable returns the failure of an attempt that no server has started. It may be retried.
-func unavailable(reason string) *protocol.Failure { return protocol.UnavailableIf(true, reason) }

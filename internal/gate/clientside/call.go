@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/gate/attempts"
+	"github.com/hastate/hastate/internal/gate/clientside/pool"
 	"github.com/hastate/hastate/internal/gate/dialect"
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/protocol"
@@ -16,7 +17,7 @@ import (
 )
 
 // call is a client's request, with what its attempts need to remember. It implements
-// exchange.Owner.
+// exchange.Owner and pool.Attempts.
 type call struct {
 	*exchange.Exchange
 	gate *Gate
@@ -31,7 +32,7 @@ type call struct {
 	// or a target of the route's Fallback.
 	alternatives *alternatives
 	// balancing is nil unless a pool may serve the request. alternatives is then set too.
-	balancing *balanceState
+	balancing *pool.Request
 	// primaryOnly is set once a member has refused to serve the request without the lease.
 	primaryOnly bool
 	// wasShed is set once a gate that is short of CPU has refused the request.
@@ -42,8 +43,7 @@ type call struct {
 	// history has the failed attempts, for the log. A second attempt uses its parent's.
 	history history
 	// pause is the latest pause before a retry at the same target. Each hold doubles it.
-	pause    time.Duration
-	refusals refusals
+	pause time.Duration
 	// awaitsStartSince is when a server's start first extended the current wait, or zero.
 	awaitsStartSince time.Time
 	// lastLostNode had the last lost attempt. It must pass a health check before a retry.
@@ -60,12 +60,8 @@ type call struct {
 	// servedVisit is the visit of the latest response, or nil if that came from elsewhere.
 	servedVisit  *serverside.Visit
 	attemptBegan time.Time
-	// standing is set when a balanced request chooses a server.
-	standing standing
 	// failureNoted is set once the history has the failure of the latest attempt.
 	failureNoted bool
-	// slot is what the attempt occupies in its pool.
-	slot slot
 	// firstAttempt is the memory for the first attempt. It saves an allocation.
 	firstAttempt exchange.Attempt
 	// prefetched is the response that a second attempt has for the current one, or nil.
@@ -194,9 +190,8 @@ func (c *call) End() {
 		c.Config.Attempts.Remove(c.attempt)
 	}
 	c.discardPrefetched()
-	if taken := c.slot; taken.pool != nil {
-		c.slot = slot{}
-		taken.pool.release(taken)
+	if c.balancing != nil {
+		c.balancing.Release()
 	}
 }
 

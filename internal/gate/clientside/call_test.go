@@ -4,18 +4,15 @@ package clientside
 
 import (
 	"context"
-	"io"
-	"net"
 	"net/http"
 	"net/http/httptest"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate/internal/base/sockets"
-	"github.com/hastate/hastate/internal/engine/prefill"
 	"github.com/hastate/hastate/internal/gate/balance"
+	"github.com/hastate/hastate/internal/gate/clientside/pool"
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/peers"
 	"github.com/hastate/hastate/internal/gate/routing"
@@ -101,66 +98,6 @@ func TestFallback_TheURLIsNotUsedForASwitchover(t *testing.T) {
 	}
 }
 
-func TestFallback_TheURLIsABaseURLAsSDKsTakeIt(t *testing.T) {
-	for _, test := range []struct{ base, path, want string }{
-		{"http://v1", "/v1/completions", "http://v1/v1/completions"},
-		{"https://h/v1/", "/v1/completions", "https://h/v1/completions"},
-		{"https://h/vllm", "/v1/completions", "https://h/vllm/v1/completions"},
-		{"https://h/v1beta/openai/", "/v1/chat/completions", "https://h/v1beta/openai/chat/completions"},
-		{"https://h/api/paas/v4", "/v1/embeddings", "https://h/api/paas/v4/embeddings"},
-		{"https://h/v1", "/chat/completions", "https://h/v1/chat/completions"},
-		{"https://h/v1", "/api/chat", "https://h/api/chat"},
-		{"https://h/v1", "/v1/messages", "https://h/v1/messages"},
-		{"https://h/v1/account/anthropic", "/v1/messages", "https://h/v1/account/anthropic/v1/messages"},
-	} {
-		got := joinURL(test.base, test.path)
-		err := ValidateFallbackURL(test.base)
-		if got != test.want || err != nil {
-			t.Errorf("%s with %s is %s, want %s (%v)", test.base, test.path, got, test.want, err)
-		}
-	}
-	for _, endpoint := range []string{"https://h/v1/chat/completions", "https://h/v1/messages/", "https://h/api/chat"} {
-		if err := ValidateFallbackURL(endpoint); err == nil || !strings.Contains(err.Error(), "base URL") {
-			t.Errorf("%s: %v", endpoint, err)
-		}
-	}
-}
-
-func TestFallback_AURLThatNeverRespondsTimesOut(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		client, server := net.Pipe()
-		go func() { _, _ = io.Copy(io.Discard, server) }()
-		transport := newURLTransport()
-		transport.Proxy = nil
-		transport.DialContext = func(context.Context, string, string) (net.Conn, error) { return client, nil }
-		req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://fallback.invalid", http.NoBody)
-		began := time.Now()
-		res, err := transport.RoundTrip(req)
-		if err == nil {
-			res.Body.Close()
-		}
-		if err == nil || time.Since(began) != urlTimeout {
-			t.Errorf("%v after %v", err, time.Since(began))
-		}
-	})
-}
-
-// While a probe is renewed, streams can use the old result.
-func TestPrefillProbes_KeepTheExpiredResult(t *testing.T) {
-	probes := &prefillProbes{byKey: map[prefillKey]*prefillProbe{}}
-	want := prefill.Support{Text: true}
-	defer probes.close()
-	open := func() upstream.Channel { return upstream.Channel{} }
-	run := func(context.Context, upstream.Channel) (prefill.Support, error) { return want, nil }
-
-	first := probes.start(prefillKey{}, 0, open, run)
-	<-first.done
-	second := probes.start(prefillKey{}, 0, open, run)
-	if second == first || first.previous.Text || second.previous != want {
-		t.Errorf("the probes have %+v and %+v", first.previous, second.previous)
-	}
-}
-
 // A request avoids a server that has just lost it. That pause must not send it to a primary
 // whose engine hangs.
 func TestChoose_WaitsForAWorkingServer(t *testing.T) {
@@ -170,19 +107,19 @@ func TestChoose_WaitsForAWorkingServer(t *testing.T) {
 			return balance.Report{Accepting: true, Weight: 1, Stalled: node == "hung"}, nil
 		}})
 		defer gates.Close()
-		p := &pool{cfg: request.Config, gates: gates, queue: newQueue()}
+		p := pool.New(request.Config, "", nil, gates)
 		request.gate.pools[""] = p
 		request.out = httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/", nil)
-		request.balancing = &balanceState{}
+		request.balancing = p.NewRequest(request.Exchange, request.out, request)
 		request.alternatives = &alternatives{}
-		p.poll(0, 0)
+		p.PollAll()
 		synctest.Wait()
-		request.alternatives.avoid(p.target("standby"))
+		request.alternatives.avoid(request.member("standby"))
 		if got, failure := request.gate.choose(request); failure == nil {
 			t.Errorf("during the pause: %+v", got)
 		}
 		wait.Elapse(Cooldown)
-		if got, failure := request.gate.choose(request); failure != nil || got != p.target("standby") {
+		if got, failure := request.gate.choose(request); failure != nil || got != request.member("standby") {
 			t.Errorf("after the pause: %+v, %v", got, failure)
 		}
 	})

@@ -5,18 +5,23 @@
 // admits requests to the model servers on this node.
 //
 // [Gate] has what outlives a request. A call is the state of one request, and a target is where one
-// of its attempts goes: the local server, another node's gate, or a fallback URL. A pool is what
-// the gate knows about the servers of a balanced group, with the queue of requests that wait for
-// them.
+// of its attempts goes: the local server, another node's gate, or a fallback URL.
+//
+// This package has the life of a call. What calls share is in the packages below it:
+//
+//   - pool: the servers of a balanced group, their reports, and which of them a request gets
+//   - queue: the requests that wait while a pool is full, and their priorities
+//   - capability: the probes of what a server can continue
+//   - fallbackurl: the requests to a fallback URL
+//   - keynames: the names of API keys, for an application gate
 //
 // # A request
 //
 // [Gate.Forward] creates the call, and repeats these steps until a server responds:
 //
-//  1. Choose a target (target.go): a server of the pool (candidates.go, balance.go), the primary,
-//     or a fallback (fallback.go). While the pool is full, wait in its queue (queue.go,
-//     dispatch.go).
-//  2. Make an attempt there (attempt.go, fallback_url.go). Reject a response that another server
+//  1. Choose a target (target.go): a server of the pool, the primary, or a fallback (fallback.go).
+//     While the pool is full, wait in its queue (balance.go).
+//  2. Make an attempt there (attempt.go). Reject a response that another server
 //     might improve on, such as the error of a dead engine (screen.go, read_ahead.go).
 //  3. If the attempt has failed, record that (history.go), and decide whether the request may run
 //     again (see below).
@@ -25,7 +30,7 @@
 // A streamed response that another server could continue gets a resumable, which sees each event
 // (resume.go). If the server is lost, the resumable runs the same steps with a request that
 // continues the output (reconnect.go, prompt_checks.go). Probes show which servers can do that
-// (prefill.go).
+// (probes.go).
 //
 // # Retries
 //
@@ -39,7 +44,7 @@
 // All of the above runs on the request's goroutine, except for the probes, the parsing of a long
 // request, and the timer that sends a stream's keep-alives.
 //
-// The watcher is the one goroutine that calls [Gate.Check] (watch.go). It polls the pools (poll.go)
+// The watcher is the one goroutine that calls [Gate.Check] (watch.go). It refreshes the pools,
 // and raises events for the attempts at servers that are silent, stalled, draining or replaced.
 // Events also come from the local server's lease and from drains. They all arrive in call.Handle,
 // which may cancel the attempt. The request's goroutine then sees a failure and retries.
@@ -54,14 +59,12 @@
 //     call.lockWithStream.
 //   - call.mu guards what events read of a request.
 //   - history.mu guards a request's failed attempts, to which its second attempt adds too.
-//   - queue.mu guards a pool's waiting requests and slots.
-//   - pool.mu guards only a pool's average load.
 //   - Gate.holdMu makes checking and raising the number of held requests one step.
-//   - prefillProbes.mu guards the cache of probes. It may be taken while resumable.mu is held.
+//   - The lock of capability.Cache may be taken while resumable.mu is held.
 //
 // # Other files
 //
-// gate.go, call.go, forward.go and pool.go have the main types and the loop above. status.go has
-// the problems and warnings for operators, metrics.go the metrics, and usage_probe.go the probe for
-// usage chunks. app_gate.go has what an application gate does differently.
+// gate.go, call.go and forward.go have the main types and the loop above. status.go has the problems
+// and warnings for operators, and metrics.go the metrics. app_gate.go has what an application gate
+// does differently.
 package clientside

@@ -10,7 +10,7 @@ import (
 
 // AwaitPrefillProbes waits until the gate knows what the servers of its streams can continue.
 func (g *Gate) AwaitPrefillProbes() {
-	g.prefills.running.Wait()
+	g.probes.Wait()
 }
 
 // HoldTimeSpent returns how much of its hold time the request of an attempt has used.

@@ -6,10 +6,10 @@ import (
 	"cmp"
 	"net/http"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 
+	"github.com/hastate/hastate/internal/gate/clientside/fallbackurl"
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/serverside"
 )
@@ -37,14 +37,7 @@ func (c *call) allowFallback(req *http.Request) {
 	c.Idempotent = true
 	c.alternatives = &alternatives{}
 	c.MayDetach = slices.Contains(c.Fallback.Targets, exchange.FallbackStandby)
-
-	// The URL gets no request that came here as another gate's fallback, and none whose result
-	// would be useless from another model, such as an embedding.
-	looped := slices.ContainsFunc(req.Header["Via"], func(via string) bool {
-		return strings.Contains(via, viaFallback)
-	})
-	wrongModel := c.Info.ModelSpecific && c.Fallback.Model != ""
-	c.alternatives.urlAllowed.Store(req.Method == http.MethodPost && !c.GRPC && !looped && !wrongModel)
+	c.alternatives.urlAllowed.Store(fallbackurl.MayTake(c.Exchange, req))
 }
 
 // avoid notes that a target has failed, so that the next attempts prefer the others.

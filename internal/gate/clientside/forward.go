@@ -42,7 +42,7 @@ func (g *Gate) reachServer(call *call, out *http.Request) (*http.Response, error
 			}
 			if call.refusedAsFull(failure) {
 				// This costs no retry and needs no pause: try the next server, or the queue.
-				call.balancing.noteFull(dest.name(g.cfg.Node))
+				call.balancing.NoteFull(dest.name(g.cfg.Node))
 				continue
 			}
 			moved = errors.Is(call.Cause(), exchange.ErrMoved)

@@ -11,11 +11,12 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
-
-	"golang.org/x/time/rate"
 
 	"github.com/hastate/hastate/internal/gate/balance"
+	"github.com/hastate/hastate/internal/gate/clientside/capability"
+	"github.com/hastate/hastate/internal/gate/clientside/fallbackurl"
+	"github.com/hastate/hastate/internal/gate/clientside/keynames"
+	"github.com/hastate/hastate/internal/gate/clientside/pool"
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/jsonscan"
 	"github.com/hastate/hastate/internal/gate/peers"
@@ -26,26 +27,24 @@ import (
 
 // Gate is the client side of a gate. It has the state that outlives a request.
 type Gate struct {
+	// KeyNames has the names of the clients' API keys. Only an application gate uses it.
+	KeyNames *keynames.Cache
+
 	cfg *exchange.Config
 	// serverSide is the other half of this gate, which has the local model servers.
 	serverSide *serverside.Gate
 	// gates is what is known about the other gates.
 	gates *peers.Set
 	// pools has the pool of each balanced group. The map does not change.
-	pools map[string]*pool
+	pools map[string]*pool.Pool
 	// members lists the gates that an application gate may relay through.
 	members func() []string
 	metrics metrics
-	// urlTransport carries requests to fallback URLs.
-	urlTransport *http.Transport
-	// urlWarning limits how often the failures of fallback URLs are logged.
-	urlWarning rate.Sometimes
-	prefills   prefillProbes
-	keyNames   keyNames
-	// forcedUsage maps each group that ProbeUsage has checked to a bool: whether its servers send
-	// the usage chunk unasked.
-	forcedUsage sync.Map
-	// background has the goroutines of second attempts, of parseAhead and of KeyName.
+	// fallbackURLs carries requests to fallback URLs.
+	fallbackURLs *fallbackurl.Sender
+	// probes finds out what the servers can continue.
+	probes *capability.Cache
+	// background has the goroutines of second attempts and of parseAhead.
 	background sync.WaitGroup
 	// held counts the requests that wait for a primary.
 	held atomic.Int64
@@ -65,13 +64,17 @@ func New(cfg *exchange.Config, serverSide *serverside.Gate, members func() []str
 		serverSide:   serverSide,
 		members:      members,
 		heldByGroup:  map[string]int{},
-		urlTransport: newURLTransport(),
-		urlWarning:   rate.Sometimes{Interval: time.Minute},
+		pools:        map[string]*pool.Pool{},
+		fallbackURLs: fallbackurl.NewSender(cfg.Log),
+		probes:       capability.NewCache(),
 	}
-	g.prefills.byKey = map[prefillKey]*prefillProbe{}
-	g.keyNames.byHash = map[keyHash]*keyLookup{}
+	g.KeyNames = keynames.New(cfg, g.membersServingFirst)
 	g.gates = peers.New(peers.Transport{Probe: cfg.Peers.Probe, Report: g.fetchReport})
-	g.pools = newPools(cfg, serverSide, g.gates)
+	for _, route := range cfg.Routes {
+		if route.Balance != "" && g.pools[route.Group] == nil {
+			g.pools[route.Group] = pool.New(cfg, route.Group, serverSide.Server(route.Group), g.gates)
+		}
+	}
 	g.initMetrics()
 	return g
 }
@@ -79,8 +82,9 @@ func New(cfg *exchange.Config, serverSide *serverside.Gate, members func() []str
 // Close ends the background work. Call it after the last request has ended.
 func (g *Gate) Close() {
 	g.background.Wait()
-	g.prefills.close()
-	g.urlTransport.CloseIdleConnections()
+	g.KeyNames.Close()
+	g.probes.Close()
+	g.fallbackURLs.Close()
 	g.gates.Close()
 }
 
@@ -97,7 +101,7 @@ func (g *Gate) HeldFor(group string) int {
 // Pool returns the servers over which a group is balanced, and whether it is.
 func (g *Gate) Pool(group string) (_ []balance.Server, balanced bool) {
 	if pool := g.pools[group]; pool != nil {
-		return pool.servers(), true
+		return pool.Servers(), true
 	}
 	return nil, false
 }
@@ -105,7 +109,7 @@ func (g *Gate) Pool(group string) (_ []balance.Server, balanced bool) {
 // Queued returns how many requests wait for a slot in a group's pool, and whether it has one.
 func (g *Gate) Queued(group string) (_ int, balanced bool) {
 	if pool := g.pools[group]; pool != nil {
-		return pool.queue.length(), true
+		return pool.Queued(), true
 	}
 	return 0, false
 }
@@ -117,11 +121,7 @@ func (g *Gate) Mixed(group string) func() bool {
 	if pool == nil {
 		return nil
 	}
-	return func() bool {
-		longest := busyInterval(reportInterval, len(pool.members()))
-		pool.poll(reportInterval, longest)
-		return balance.AnyMixed(pool.servers())
-	}
+	return pool.ServesAdapters
 }
 
 // MayStore reports whether a server of a group might keep a response for a later request.
@@ -136,7 +136,7 @@ func (g *Gate) MayStore(group string) bool {
 // Ready returns nil if a request for a group could be forwarded now: to its pool, to a fallback
 // target, or to its primary. Otherwise it returns the reason.
 func (g *Gate) Ready(ctx context.Context, group string) error {
-	if pool := g.pools[group]; pool != nil && pool.reachable() {
+	if pool := g.pools[group]; pool != nil && pool.Reachable() {
 		return nil
 	}
 	for _, route := range g.cfg.Routes {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/gate/clientside/pool"
 	"github.com/hastate/hastate/internal/gate/protocol"
 	"github.com/hastate/hastate/internal/gate/routing"
 )
@@ -109,7 +110,7 @@ func (g *Gate) awaitTarget(ctx context.Context, held *heldRequest, timeLeft time
 	}
 
 	// Check for a starting server at least twice per hold time. A ticker needs an interval above 0.
-	startCheck := time.NewTicker(min(queueCheck, holdTime/2+1))
+	startCheck := time.NewTicker(min(pool.QueueCheck, holdTime/2+1))
 	defer startCheck.Stop()
 
 	began := time.Now()
@@ -131,8 +132,8 @@ func (g *Gate) awaitTarget(ctx context.Context, held *heldRequest, timeLeft time
 		rolesChanged := g.cfg.Cluster.RolesChanged()
 		dest, chooseErr := g.choose(call)
 		if chooseErr == nil && (pauseOver || !held.needsPause(dest, g.cfg.Node)) {
-			if dest.balanced && time.Since(began) >= returnSkew {
-				g.endOutage(ctx, call.Group)
+			if dest.balanced && time.Since(began) >= pool.ReturnSkew {
+				g.pools[call.Group].EndOutage(ctx, g.HeldFor(call.Group))
 			}
 			return nil
 		}
@@ -196,7 +197,7 @@ func (g *Gate) extendHoldIfStarting(call *call) bool {
 // mayHaveCausedOutage reports whether a request has lost its group's only server. It could crash that
 // again after the restart, which it would not reach without a gate.
 func (g *Gate) mayHaveCausedOutage(call *call) bool {
-	inPool := call.balancing != nil && g.pools[call.Group].usualSize.Load() > 1
+	inPool := call.balancing != nil && g.pools[call.Group].UsuallyHasSeveral()
 	return call.allowance().Failures > 0 && !inPool
 }
 

@@ -148,7 +148,7 @@ func (q queueLengths) Describe(to chan<- *prometheus.Desc) { to <- queueLength }
 func (q queueLengths) Collect(to chan<- prometheus.Metric) {
 	lengths := map[string]float64{}
 	for group, pool := range q.gate.pools {
-		lengths[group] = float64(pool.queue.length())
+		lengths[group] = float64(pool.Queued())
 	}
 	for _, load := range q.gate.cfg.Traffic.AppLoad() {
 		lengths[load.GetGroup()] += float64(load.GetQueued())

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/engine/prefill"
+	"github.com/hastate/hastate/internal/gate/clientside/capability"
 )
 
 // promptChecks has a server's responses to the requests that check the prompt of a continuation.
@@ -34,7 +35,7 @@ type promptCheck struct {
 func (r *resumable) promptChecker(dest target, model string, attempt *http.Request) prefill.Post {
 	checks := &r.promptChecks
 	// A server that is responding to a second attempt has not restarted, however long that took.
-	outdated := time.Since(checks.began) >= recentPrefill && r.call.prefetched == nil
+	outdated := time.Since(checks.began) >= capability.RecentAge && r.call.prefetched == nil
 	if checks.server != dest || checks.model != model || outdated {
 		r.setPromptChecks(promptChecks{
 			server:    dest,

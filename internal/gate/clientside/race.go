@@ -171,24 +171,18 @@ func (g *Gate) newSecondAttempt(first *exchange.Attempt, now time.Time, cause er
 // body, and has its own copy of what an attempt changes. self is this node. The caller holds the
 // locks of lockWithStream.
 func (c *call) fork(self string) *call {
-	// The second attempt makes its own search for a slot.
-	balancing := *c.balancing
-	balancing.full = nil
-	balancing.Waited = false
-
 	child := &call{
 		Exchange:      c.Copy(),
 		gate:          c.gate,
 		out:           c.out,
 		resendAllowed: c.resendAllowed,
 		alternatives:  &alternatives{failed: maps.Clone(c.alternatives.failed)},
-		balancing:     &balancing,
-		refusals:      c.refusals,
 		parent:        c,
 		rival:         c.attempt,
 		rivalNode:     c.target.name(self),
 	}
 	child.Body = c.Body
+	child.balancing = c.balancing.Fork(child.Exchange, child)
 	child.alternatives.avoid(c.target)
 	if stream := c.stream; stream != nil {
 		child.stream = &resumable{
@@ -267,7 +261,7 @@ func (s *secondAttempt) send(gate *Gate) (failure *protocol.Failure) {
 
 	out := call.out.WithContext(s.ctx)
 	for {
-		dest, ok := s.takeSlot(gate, out)
+		dest, ok := s.takeSlot()
 		if !ok {
 			// The failure is neither started nor final, so the watcher may try again later.
 			return &protocol.Failure{}
@@ -276,28 +270,27 @@ func (s *secondAttempt) send(gate *Gate) (failure *protocol.Failure) {
 		if failure == nil || !call.refusedAsFull(failure) {
 			return failure
 		}
-		call.balancing.noteFull(dest.name(gate.cfg.Node))
+		call.balancing.NoteFull(dest.name(gate.cfg.Node))
 	}
 }
 
 // takeSlot returns the target at which the second attempt has a slot, or false if it gets none.
-func (s *secondAttempt) takeSlot(gate *Gate, out *http.Request) (target, bool) {
-	pool := gate.pools[s.call.Group]
-	dest, ok := gate.chooseBalanced(s.call)
+func (s *secondAttempt) takeSlot() (target, bool) {
+	node, ok := s.call.balancing.Choose()
 	if !ok {
 		return target{}, false
 	}
-	if pool.takeSlotIfFree(s.call, dest) {
-		return dest, true
+	if s.call.balancing.TakeSlot(node) {
+		return s.call.member(node), true
 	}
 	if !s.mayWait {
 		return target{}, false
 	}
-	server, _ := pool.awaitSlot(s.call, out)
-	if server.Node == "" { // it has left the queue without a slot
+	node, _ = s.call.awaitSlot(s.ctx)
+	if node == "" { // it has left the queue without a slot
 		return target{}, false
 	}
-	return gate.occupy(s.call, pool, server), true
+	return s.call.member(node), true
 }
 
 // finishRace decides the race once the second attempt has a response. It cancels the first attempt
@@ -360,8 +353,7 @@ func (c *call) adoptSecond() (_ target, _ *protocol.Failure, decided bool) {
 	case <-second.won:
 		// Take over its slot and its response. The next attempt finds that in c.prefetched.
 		winner := second.call
-		*c.balancing = *winner.balancing
-		c.slot = winner.slot
+		c.balancing.Adopt(winner.balancing)
 		c.visit = winner.visit
 		c.prefetched = winner.prefetched
 		if second.stream != nil {

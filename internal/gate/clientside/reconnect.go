@@ -14,7 +14,9 @@ import (
 	"github.com/hastate/hastate/internal/gate/dialect"
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/protocol"
+	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/gate/splice"
+	"github.com/hastate/hastate/internal/gate/upstream"
 )
 
 // The results of a stream that has lost its server, as metric labels.
@@ -242,16 +244,16 @@ func (r *resumable) prepare(dest target, req *http.Request) *protocol.Failure {
 	// Output that the client has needs the model version that generated it, if that is known.
 	// Another version can only start over.
 	model := gate.cfg.Cluster.Model(call.Group, dest.name(gate.cfg.Node))
-	needsVersion := r.splicer.Delivered() && !unknownModel(r.model)
+	needsVersion := r.splicer.Delivered() && !routing.UnknownModel(r.model)
 	modelFits := !needsVersion || r.model == model
-	if !modelFits && unknownModel(model) {
+	if !modelFits && routing.UnknownModel(model) {
 		// This may be a failed primary, which keeps its lease until it is fenced.
-		return unavailable("the next model server is not ready")
+		return protocol.Unavailable("the next model server is not ready")
 	}
 	if !modelFits && !r.splicer.Restartable() {
 		const reason = "the next model server has another model version"
-		if call.balancing != nil && gate.pools[call.Group].hasVersion(r.model) {
-			return unavailable(reason) // the stream may only have lost its connection to that server
+		if call.balancing != nil && gate.pools[call.Group].HasVersion(r.model) {
+			return protocol.Unavailable(reason) // the stream may only have lost its connection to that server
 		}
 		return r.refuse(reason)
 	}
@@ -260,12 +262,13 @@ func (r *resumable) prepare(dest target, req *http.Request) *protocol.Failure {
 	if fields := r.splicer.ProbeFields(); fields != "" && r.splicer.Delivered() {
 		// A server that has responded to a second attempt may take no further requests by now.
 		responded := call.prefetched != nil && r.nextProbe != nil
-		if !responded || r.nextProbe.key != gate.probeKey(call, dest, fields) {
-			r.nextProbe = gate.probePrefill(call, dest, req, fields)
+		subject := gate.probeSubject(call, dest, fields)
+		if !responded || !r.nextProbe.Examines(subject) {
+			r.nextProbe = gate.probes.Recent(subject, func() upstream.Channel { return gate.sideChannel(dest, req) })
 		}
-		support, err := r.nextProbe.wait(ctx)
+		support, err := r.nextProbe.Wait(ctx)
 		if err != nil {
-			return unavailable("cannot verify that the next model server continues responses: " + err.Error())
+			return protocol.Unavailable("cannot verify that the next model server continues responses: " + err.Error())
 		}
 		r.splicer.SetSupport(support)
 	}
@@ -277,7 +280,7 @@ func (r *resumable) prepare(dest target, req *http.Request) *protocol.Failure {
 		return r.refuse(err.Error())
 	}
 	if err != nil {
-		return unavailable(err.Error())
+		return protocol.Unavailable(err.Error())
 	}
 	if path := r.splicer.Path(); path != "" { // the continuation uses another endpoint
 		req.URL = &url.URL{Scheme: req.URL.Scheme, Host: req.URL.Host, Path: path}

@@ -12,6 +12,7 @@ import (
 	"github.com/hastate/hastate/internal/engine/prefill"
 	"github.com/hastate/hastate/internal/gate/attempts"
 	"github.com/hastate/hastate/internal/gate/buffer"
+	"github.com/hastate/hastate/internal/gate/clientside/capability"
 	"github.com/hastate/hastate/internal/gate/dialect"
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/protocol"
@@ -62,7 +63,7 @@ type resumable struct {
 	// promptChecks is empty unless the stream is between two servers.
 	promptChecks promptChecks
 	// nextProbe is the probe on which the last continuation was built, or nil.
-	nextProbe *prefillProbe
+	nextProbe *capability.Probe
 	// unprotected is set while the loss of the server would end the stream.
 	unprotected atomic.Bool
 
@@ -78,7 +79,7 @@ type resumable struct {
 	// model identifies the model version that generated the client's output.
 	model string
 	// probe is the pending check of what the current server can continue, or nil.
-	probe *prefillProbe
+	probe *capability.Probe
 	// conversionChannel is nil unless a check of the request's conversion to chat has yet to follow
 	// the probe. It returns a channel to the current server.
 	conversionChannel func() upstream.Channel
@@ -167,13 +168,14 @@ func (r *resumable) attach(dest target, res *http.Response) {
 	if fields == "" {
 		return // the result would not matter for this request
 	}
-	r.probe = gate.probeAhead(call, dest, req, fields)
+	subject := gate.probeSubject(call, dest, fields)
+	r.probe = gate.probes.Forecast(subject, func() upstream.Channel { return gate.sideChannel(dest, req) })
 
 	// Use the result of an expired probe meanwhile, so that text does not wait for the renewal.
 	// That result is not enough for a request that must be converted to chat.
-	needsConversion := r.request.Conversion(r.probe.previous) != ""
+	needsConversion := r.request.Conversion(r.probe.Previous) != ""
 	if !needsConversion {
-		r.splicer.SetSupport(r.probe.previous)
+		r.splicer.SetSupport(r.probe.Previous)
 	}
 
 	// In this mode, a check of the request's conversion follows the probe. The probe may be cached
@@ -188,21 +190,18 @@ func (r *resumable) attach(dest target, res *http.Response) {
 // conversion to chat must be checked first, that check becomes r.probe, and its result is passed
 // instead. It does not block.
 func (r *resumable) pollProbe() {
-	for r.probe != nil && r.probe.finished() {
+	for r.probe != nil && r.probe.Finished() {
 		finished := r.probe
 		r.probe = nil
 		if r.conversionChannel != nil {
-			r.probe = r.gate.prefills.checkConversion(finished, r.conversionChannel, r.request)
+			r.probe = r.gate.probes.CheckConversion(finished, r.conversionChannel, r.request)
 			r.conversionChannel = nil
 		}
 		if r.probe == nil { // no further check is needed
-			r.splicer.SetSupport(finished.support)
+			r.splicer.SetSupport(finished.Support())
 		}
 	}
 }
-
-// unknownModel reports whether a model's identity has neither name nor version.
-func unknownModel(id string) bool { return id == "" || id == ":" }
 
 // Resume connects a request's resumable stream to the pipeline of its events, so that the response
 // outlives its server. It reports false if the request has no such stream.

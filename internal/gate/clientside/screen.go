@@ -6,12 +6,10 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"slices"
 	"strconv"
 
 	"github.com/tidwall/gjson"
 
-	"github.com/hastate/hastate/internal/gate/balance"
 	"github.com/hastate/hastate/internal/gate/dialect"
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/protocol"
@@ -32,10 +30,11 @@ func (g *Gate) screenResponse(call *call, dest target, res *http.Response) *prot
 		return dead
 	}
 
-	if dest.balanced {
-		if failure := g.pools[call.Group].screen(call, dest, res, engineFailed); failure != nil {
-			return failure
+	if dest.balanced && call.balancing.NoteResponse(dest.name(g.cfg.Node), res.StatusCode, engineFailed) {
+		if exchange.IsServerError(res.StatusCode) {
+			call.visit.Discarded(res) // only for the local server: another gate counts its own errors
 		}
+		return protocol.Unavailable("the model server responded with status " + strconv.Itoa(res.StatusCode))
 	}
 	if call.resendAllowed && !call.GRPC && !call.resuming() {
 		if failure := g.screenForResend(call, res, engineFailed); failure != nil {
@@ -53,7 +52,7 @@ func (g *Gate) screenForResend(call *call, res *http.Response, engineFailed func
 		return nil
 	}
 
-	if isServerError(res.StatusCode) {
+	if exchange.IsServerError(res.StatusCode) {
 		if call.lastTry {
 			// The client gets this error. The gate has used up the retries, so the client's SDK
 			// must not add its own.
@@ -137,71 +136,6 @@ func (g *Gate) engineFailed(call *call, dest target, res *http.Response) bool {
 	return usesEngine && res.StatusCode != http.StatusServiceUnavailable
 }
 
-// refusals are the error responses that a balanced request got since its last success.
-type refusals struct {
-	// nodes are those that the request is not sent to again.
-	nodes []string
-	// contextLength is the largest context length of a server that has called the request invalid.
-	contextLength int
-	// serverError is set once one of the nodes has responded with a server error.
-	serverError bool
-}
-
-// allow reports whether a server may still accept the request: it has not refused it, and its
-// context is longer than any that the prompt may have exceeded.
-func (r *refusals) allow(server balance.Server) bool {
-	if slices.Contains(r.nodes, server.Node) {
-		return false
-	}
-	return r.contextLength == 0 || server.Context > r.contextLength
-}
-
-// screen fails a balanced attempt whose error response another server may not repeat, so that the
-// request is retried there. Only one server error is retried in this way. The error of a dead
-// engine is left to the caller, which counts the server as lost.
-func (p *pool) screen(call *call, dest target, res *http.Response, engineFailed func() bool) *protocol.Failure {
-	node := dest.name(p.cfg.Node)
-	report := p.report(node)
-	status := res.StatusCode
-	if status == http.StatusOK {
-		call.refusals = refusals{}
-		// A conversation that has had the version of a rollout stays on it.
-		if report.Incoming && call.Info.Generates {
-			p.upgraded.Set(call.balancing.key, p.version(node))
-		}
-		return nil
-	}
-
-	// Note which servers the response rules out.
-	before := call.refusals
-	switch {
-	case status == http.StatusNotFound && call.Info.ModelName != "":
-		// Another server may have the model.
-		call.refusals.nodes = append(before.nodes, node)
-	case status == http.StatusBadRequest && report.Context > 0 && call.NeedsSlot():
-		// Servers do not agree on how to say that a prompt is too long, so any 400 may mean that.
-		call.refusals.contextLength = report.Context
-	case isServerError(status) && !before.serverError:
-		call.refusals.nodes = append(before.nodes, node)
-		call.refusals.serverError = true
-	default:
-		return nil
-	}
-
-	// Undo the note, and let the response pass, if no other server can get the request or if the
-	// engine is dead.
-	canRetry := call.Body.Replayable() && len(p.usable(call, p.servers())) > 0
-	if !canRetry || (isServerError(status) && engineFailed()) {
-		call.refusals = before
-		return nil
-	}
-
-	if isServerError(status) {
-		call.visit.Discarded(res) // only for the local server: another gate counts its own errors
-	}
-	return unavailable("the model server responded with status " + strconv.Itoa(status))
-}
-
 // statusWithReason describes an error response, and consumes its body.
 func statusWithReason(res *http.Response) string {
 	const maxBody = 4 << 10
@@ -213,11 +147,4 @@ func statusWithReason(res *http.Response) string {
 		}
 	}
 	return status
-}
-
-// isServerError reports whether a status is one with which a failed engine may respond.
-func isServerError(status int) bool {
-	return status == http.StatusInternalServerError ||
-		status == http.StatusBadGateway ||
-		status == http.StatusServiceUnavailable
 }

@@ -7,13 +7,14 @@ import (
 
 	"github.com/hastate/hastate/internal/gate/attempts"
 	"github.com/hastate/hastate/internal/gate/balance"
+	"github.com/hastate/hastate/internal/gate/clientside/pool"
 	"github.com/hastate/hastate/internal/gate/exchange"
 )
 
 // raceStalled starts second attempts for the requests at a server that is ejected for a stall.
 // others are the servers that work.
 func (g *Gate) raceStalled(
-	pool *pool,
+	members *pool.Pool,
 	running []*exchange.Attempt,
 	now time.Time,
 	report balance.Report,
@@ -22,7 +23,7 @@ func (g *Gate) raceStalled(
 	g.race(running, now, attempts.Stalled, raceTerms{
 		minWait:     longWait, // another engine of the server may work
 		mayWait:     true,
-		canContinue: pool.canContinue(report, others),
+		canContinue: members.CanContinue(report, others),
 		stays:       func(attempt *exchange.Attempt) bool { return mayBeCause(attempt, report) },
 	})
 }

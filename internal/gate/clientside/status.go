@@ -3,13 +3,9 @@
 package clientside
 
 import (
-	"fmt"
-	"math"
 	"slices"
-	"strings"
 	"time"
 
-	"github.com/hastate/hastate/internal/gate/balance"
 	"github.com/hastate/hastate/internal/status/problem"
 )
 
@@ -17,7 +13,7 @@ import (
 func (g *Gate) Problems() []problem.Problem {
 	var problems []problem.Problem
 	for _, pool := range g.pools {
-		problems = append(problems, pool.problems()...)
+		problems = append(problems, pool.Problems()...)
 	}
 	return problems
 }
@@ -25,98 +21,11 @@ func (g *Gate) Problems() []problem.Problem {
 // Warnings names the requests that crash servers, the differences within pools, and the servers
 // that cannot continue a response.
 func (g *Gate) Warnings() []string {
-	probes := g.prefills.latestByServer()
 	lines := g.cfg.Suspects.Warnings(time.Now())
 	for _, pool := range g.pools {
-		lines = append(lines, pool.warnings()...)
+		lines = append(lines, pool.Warnings()...)
 	}
-	for server, probe := range probes {
-		// A probe says nothing about a server that has loaded another model since.
-		if !probe.support.Text && server.model == g.cfg.Cluster.Model(server.group, server.node) {
-			lines = append(lines, fmt.Sprintf(
-				"gate %s: streams of group %s on %s need --gate-resume always "+
-					"to survive a failover: %s",
-				g.cfg.Node, server.group, server.node, probe.support))
-		}
-	}
+	lines = append(lines, g.probes.Warnings(g.cfg.Node, g.cfg.Cluster)...)
 	slices.Sort(lines)
-	return lines
-}
-
-// listsProblems reports whether this gate should list the pool's problems. They are the same at
-// every gate, so of the gates with a server in the pool only the first one's does. Any other gate
-// does while its reports are current: it is using the pool, or polls it often enough when idle.
-func (p *pool) listsProblems(servers []balance.Server) bool {
-	if local := p.localIndex(servers); local >= 0 {
-		return local == 0
-	}
-	return p.inUse(time.Now()) || quietInterval(len(p.members())) <= statusInterval
-}
-
-// problems returns what an operator should fix about the pool.
-func (p *pool) problems() []problem.Problem {
-	var problems []problem.Problem
-	servers := p.servers()
-
-	if !p.listsProblems(servers) {
-		return problems
-	}
-
-	for i, server := range servers {
-		subject := problem.Server(p.group, server.Node)
-		if server.Degraded != "" {
-			code, advice := problem.ServerSlow, "check that host, or lower its --instance-weight"
-			if server.Failing {
-				code, advice = problem.ServerErrors, "check its log"
-			}
-			problems = append(problems, problem.New(code, subject,
-				"the model server of group %s on %s %s, and gets less traffic",
-				p.group, server.Node, server.Degraded).Fix("%s", advice))
-		}
-		isLast := i == len(servers)-1 // it has no server to spill over to
-		if p.spills && server.Capacity == 0 && !isLast {
-			problems = append(problems, problem.New(problem.ServerCapacityUnknown, subject,
-				"the model server of group %s on %s reports no capacity, so requests may never spill over",
-				p.group, server.Node).Fix("set --instance-capacity there"))
-		}
-	}
-
-	// The pool should be able to carry its average load without its largest server.
-	p.mu.Lock()
-	load := int(math.Round(p.averageLoad))
-	p.mu.Unlock()
-	largest, capacityLeft, known := balance.Reserve(servers)
-	if known && load > capacityLeft {
-		problems = append(problems, problem.New(problem.CapacityShort, problem.Subject{Group: p.group},
-			"group %s averages %d concurrent requests, but has capacity for %d if %s is lost",
-			p.group, load, capacityLeft, largest).Fix("add a server or reduce the load"))
-	}
-	return problems
-}
-
-// warnings names the differences between the group's servers that cost it capacity. They are the
-// same at every gate.
-func (p *pool) warnings() []string {
-	servers := p.servers()
-	members := p.members()
-	if len(servers) == 0 || !p.listsProblems(servers) {
-		return nil
-	}
-
-	var lines []string
-	for _, difference := range balance.Differences(servers) {
-		lines = append(lines, fmt.Sprintf("group %s has %s: configure all of them alike", p.group, difference))
-	}
-	// A ready server with another model is left out of the pool.
-	for _, standby := range p.cfg.Cluster.Standbys(p.group) {
-		standbyModel := p.version(standby)
-		poolModel := p.version(servers[0].Node)
-		if standbyModel != poolModel && !slices.Contains(members, standby) {
-			lines = append(lines, fmt.Sprintf("the model server of group %s on %s gets no requests, "+
-				"because it has model %.100q and the pool has %.100q: "+
-				"load that model there, or give the server a --group of its own",
-				p.group, standby, strings.TrimSuffix(standbyModel, ":"), strings.TrimSuffix(poolModel, ":")))
-		}
-	}
 	return lines
 }

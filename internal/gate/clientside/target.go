@@ -7,7 +7,6 @@ import (
 	"context"
 	"net"
 	"net/http"
-	"slices"
 	"time"
 
 	"github.com/hastate/hastate/internal/base/sockets"
@@ -17,13 +16,6 @@ import (
 	"github.com/hastate/hastate/internal/gate/serverside"
 	"github.com/hastate/hastate/internal/gate/upstream"
 )
-
-// noPrimary is the failure of a request that needs a primary while none serves.
-func noPrimary() *protocol.Failure {
-	failure := unavailable("the group has no serving primary")
-	failure.Kind = protocol.KindNoPrimary
-	return failure
-}
 
 // target is where an attempt goes: to the local server, to another node's gate, or to the fallback
 // URL. Targets are comparable, and the zero value is none.
@@ -82,8 +74,8 @@ func (g *Gate) choose(call *call) (target, *protocol.Failure) {
 		return g.choosePrimary(call.Group, call.Named)
 	}
 	if call.balancing != nil {
-		if dest, ok := g.chooseBalanced(call); ok {
-			return dest, nil
+		if node, ok := call.balancing.Choose(); ok {
+			return call.member(node), nil
 		}
 	}
 
@@ -115,22 +107,37 @@ func (g *Gate) choose(call *call) (target, *protocol.Failure) {
 	return dest, failure
 }
 
+// chooseForSession returns the server whose turn it is to take a new WebSocket or gRPC stream. It
+// reports false if the request goes to the primary: it is no such session, it has been refused
+// once, or it is the primary's turn.
+//
+// A session takes no slot in the pool, because it may be idle for hours.
+func (g *Gate) chooseForSession(call *call) (target, bool) {
+	if !call.Info.Session || call.Balance != exchange.BalanceSpread || call.Result.Retries > 0 {
+		return target{}, false
+	}
+	node, ok := g.pools[call.Group].NextForSession()
+	switch {
+	case !ok || node == g.cfg.Cluster.Primary(call.Group).Node:
+		return target{}, false
+	case node == g.cfg.Node:
+		return target{local: g.serverSide.Server(call.Group)}, true
+	default:
+		return target{node: node, unchecked: true}, true
+	}
+}
+
 // balancedAtPrimary returns how a balanced request uses the primary when the pool offers no server,
 // or why it must wait. A member that has yet to be polled needs no lease, so that the request can
 // still be raced if that server stalls.
 func (g *Gate) balancedAtPrimary(call *call, primary target) (target, *protocol.Failure) {
-	pool := g.pools[call.Group]
-	if failure := pool.checkLeased(call, primary); failure != nil {
+	if failure := call.balancing.CheckLeased(primary.name(g.cfg.Node), primary.epoch); failure != nil {
 		return target{}, failure
 	}
-
-	isRemoteMember := slices.Contains(pool.members(), primary.node)
-	if !isRemoteMember || primary.silent || g.gates.Known(primary.node, call.Group) {
-		return primary, nil
+	if primary.local == nil && !primary.silent && call.balancing.ChooseUnpolled(primary.node) {
+		return call.member(primary.node), nil
 	}
-	call.balancing.Limit = 0
-	call.balancing.choice = choiceFirst
-	return g.assign(call, primary.node, nil), nil
+	return primary, nil
 }
 
 // chooseStandbyOrPrimary is choose without the pool and the fallback. On a route with Standbys,
@@ -179,10 +186,10 @@ func (g *Gate) choosePrimary(group string, named bool) (target, *protocol.Failur
 		}
 	case unknownGroup:
 		// The request waits for its route's group, because the cluster may have just started.
-		return target{}, unavailable("no node has a model server of this group (see hactl status)")
+		return target{}, protocol.Unavailable("no node has a model server of this group (see hactl status)")
 	case primary.Node == "" || primary.Node == g.cfg.Node:
 		// If the cluster names this node, its lease does not admit new requests now.
-		return target{}, noPrimary()
+		return target{}, protocol.NoPrimary()
 	}
 
 	silent := primary.Silent && !g.gates.Alive(primary.Node)

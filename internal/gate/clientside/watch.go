@@ -9,6 +9,7 @@ import (
 
 	"github.com/hastate/hastate/internal/gate/attempts"
 	"github.com/hastate/hastate/internal/gate/balance"
+	"github.com/hastate/hastate/internal/gate/clientside/pool"
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/protocol"
 )
@@ -36,7 +37,7 @@ const (
 func (g *Gate) Check(now time.Time) time.Duration {
 	interval := slowWatch
 	for _, pool := range g.pools {
-		active := pool.refresh(now)
+		active := pool.Refresh(now)
 		if active {
 			interval = fastWatch
 		}
@@ -198,13 +199,13 @@ func (g *Gate) fallbackCheck() func(*exchange.Exchange) bool {
 
 // checkMember acts on the report of a server with balanced attempts. It races them if the server is
 // silent or stalled, and moves them if it is draining.
-func (g *Gate) checkMember(pool *pool, server attempts.Server, running []*exchange.Attempt, now time.Time) {
-	silent := pool.silent(server.Node)
-	node := cmp.Or(server.Node, pool.cfg.Node)
-	report := pool.report(node)
+func (g *Gate) checkMember(members *pool.Pool, server attempts.Server, running []*exchange.Attempt, now time.Time) {
+	silent := members.Silent(server.Node)
+	node := cmp.Or(server.Node, g.cfg.Node)
+	report := members.Report(node)
 	remote := server.Node != ""
 	if remote {
-		pool.pollRunning(server.Node, running, now)
+		members.PollRunning(server.Node, running, now)
 	}
 
 	// End the races that are no longer needed.
@@ -218,7 +219,7 @@ func (g *Gate) checkMember(pool *pool, server attempts.Server, running []*exchan
 	if !silent && !report.Stalled && !report.Draining {
 		return
 	}
-	others := only(pool.servers(), pool.isWorking)
+	others := members.Working()
 	if len(others) == 0 {
 		return
 	}
@@ -227,24 +228,24 @@ func (g *Gate) checkMember(pool *pool, server attempts.Server, running []*exchan
 	case silent:
 		// While the gate is only late, second attempts take only free slots. Once it is lost, they
 		// may queue.
-		if pool.confirmSilence(server.Node, others) {
+		if members.ConfirmSilence(server.Node, others) {
 			g.race(running, now, attempts.Silent, raceTerms{
-				minWait:     silenceTime,
-				mayWait:     pool.gateLost(server.Node),
-				hasRoom:     pool.hasRoom(others),
-				canContinue: pool.canContinue(report, others),
+				minWait:     pool.SilenceTime,
+				mayWait:     members.GateLost(server.Node),
+				hasRoom:     members.HasRoom(others),
+				canContinue: members.CanContinue(report, others),
 			})
 		}
 	case report.Stalled:
-		g.raceStalled(pool, running, now, report, others)
+		g.raceStalled(members, running, now, report, others)
 	default: // it is draining
-		pool.leaveDraining(running, report, others)
+		leaveDraining(members, running, report, others)
 	}
 }
 
 // leaveDraining moves the requests off a draining server that can continue on one of others.
-func (p *pool) leaveDraining(running []*exchange.Attempt, report balance.Report, others []balance.Server) {
-	event := exchange.Event{Event: attempts.Withdrawing, CanContinue: p.canContinue(report, others)}
+func leaveDraining(members *pool.Pool, running []*exchange.Attempt, report balance.Report, others []balance.Server) {
+	event := exchange.Event{Event: attempts.Withdrawing, CanContinue: members.CanContinue(report, others)}
 	for _, attempt := range running {
 		attempt.Request.Owner.Handle(attempt, event)
 	}
@@ -260,7 +261,7 @@ type raceTerms struct {
 	mayWait bool
 	// hasRoom is set if a slot is free now.
 	hasRoom bool
-	// canContinue is the result of pool.canContinue. It is needed only with mayWait.
+	// canContinue is the result of pool.Pool.CanContinue. It is needed only with mayWait.
 	canContinue func(request *exchange.Exchange, version string) bool
 }
 

@@ -132,3 +132,21 @@ func (e *Exchange) Code(status int, header http.Header) int {
 	}
 	return httpStatusOf[code]
 }
+
+// CopyHeaders returns the headers with the given names.
+func CopyHeaders(from http.Header, names []string) http.Header {
+	to := http.Header{}
+	for _, name := range names {
+		if values, ok := from[name]; ok {
+			to[name] = values
+		}
+	}
+	return to
+}
+
+// IsServerError reports whether a status is one with which a failed engine may respond.
+func IsServerError(status int) bool {
+	return status == http.StatusInternalServerError ||
+		status == http.StatusBadGateway ||
+		status == http.StatusServiceUnavailable
+}

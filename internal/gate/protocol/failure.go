@@ -88,12 +88,24 @@ func ReadFailure(h http.Header) *Failure {
 	}
 }
 
-// UnavailableIf returns the failure of a request that did not start, or nil.
+// Unavailable returns the failure of a request that no server has started. It may be retried.
+func Unavailable(reason string) *Failure {
+	return &Failure{Status: http.StatusServiceUnavailable, Reason: reason}
+}
+
+// NoPrimary returns the failure of a request that needs a primary while none serves.
+func NoPrimary() *Failure {
+	failure := Unavailable("the group has no serving primary")
+	failure.Kind = KindNoPrimary
+	return failure
+}
+
+// UnavailableIf returns Unavailable(reason) if yes is set, and otherwise nil.
 func UnavailableIf(yes bool, reason string) *Failure {
 	if !yes {
 		return nil
 	}
-	return &Failure{Status: http.StatusServiceUnavailable, Reason: reason}
+	return Unavailable(reason)
 }
 
 // Refuse returns a failure that the other gate acts on.

@@ -267,7 +267,7 @@ func (r Route) selectsChatByPath() bool {
 // routesDiffer returns a failure that the application gate retries: another member may agree with
 // its routes, and this one may in a moment. what says what this node does differently.
 func (c *checker) routesDiffer(what string) *protocol.Failure {
-	return unavailable("node " + c.cfg.Node + " " + what +
+	return protocol.Unavailable("node " + c.cfg.Node + " " + what +
 		", unlike the member whose routes the application gate has: give all nodes the same gate settings")
 }
 

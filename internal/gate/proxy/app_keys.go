@@ -36,7 +36,7 @@ func (c *checker) identifyKey() *protocol.Failure {
 	limitsNeedName := len(options) > 0 || c.admission.countsRequests()
 	if len(keys) > 0 && !limitsNeedName && !call.isUpload() {
 		// Only logs and metrics need the name, so the request does not wait for the lookup.
-		call.appKeyName = c.client.KeyName(c.r.Context(), call.Group, keys, 0)
+		call.appKeyName = c.client.KeyNames.Name(c.r.Context(), call.Group, keys, 0)
 		if call.appKeyName == "" {
 			call.unnamedKeys = keys
 		}
@@ -44,7 +44,7 @@ func (c *checker) identifyKey() *protocol.Failure {
 	}
 	checked := len(keys) == 0
 	if len(keys) > 0 {
-		name, answered, failure := c.client.AwaitKeyName(c.r.Context(), call.Exchange, keys)
+		name, answered, failure := c.client.KeyNames.AwaitName(c.r.Context(), call.Exchange, keys)
 		if failure != nil {
 			return failure
 		}
@@ -64,7 +64,7 @@ func (c *checker) identifyKey() *protocol.Failure {
 func (g *Gate) finishKeyName(ctx context.Context, call *request) {
 	const maxWait = 250 * time.Millisecond // only a key's first requests can outrun their lookup
 	if call.unnamedKeys != nil {
-		call.appKeyName = g.client.KeyName(ctx, call.Group, call.unnamedKeys, maxWait)
+		call.appKeyName = g.client.KeyNames.Name(ctx, call.Group, call.unnamedKeys, maxWait)
 		call.lacksKey = call.appKeyName == ""
 	}
 }
@@ -120,7 +120,7 @@ func (call *request) admitTo(
 		return client, nil
 	case countedByApp:
 		// The request was admitted, so its gate should wait or try another server.
-		return nil, call.Reject(refusal.Limit, unavailable(fmt.Sprintf(
+		return nil, call.Reject(refusal.Limit, protocol.Unavailable(fmt.Sprintf(
 			"application gates have sent node %s more than %d times this client's %q limit",
 			call.Config.Node, clientlimit.CeilingFactor, refusal.Limit)))
 	}

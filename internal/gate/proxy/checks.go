@@ -100,8 +100,10 @@ func (c *checker) unlessOutdated(failure *protocol.Failure) *protocol.Failure {
 	if !dependsOnFiles || !c.outdated(c.r.Context()) {
 		return failure
 	}
-	return unavailable("node " + c.cfg.Node + " was away during an apply, and may lack this request's key or model: " +
-		"run 'hactl apply'")
+	return protocol.Unavailable(
+		"node " + c.cfg.Node + " was away during an apply, and may lack this request's key or model: " +
+			"run 'hactl apply'",
+	)
 }
 
 func (g *Gate) outdated(ctx context.Context) bool {
@@ -150,7 +152,7 @@ func (c *checker) checkRequestLine() *protocol.Failure {
 	case r.Method == http.MethodConnect:
 		return &protocol.Failure{Status: http.StatusMethodNotAllowed, Reason: "the gate does not support CONNECT"}
 	case c.requests.Load() > int64(c.cfg.Limits.Requests):
-		return unavailable("too many requests in progress at this node")
+		return protocol.Unavailable("too many requests in progress at this node")
 	}
 	return nil
 }

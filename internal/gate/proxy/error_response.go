@@ -24,11 +24,6 @@ import (
 // codeGone is the status in logs and metrics of a request whose client has left.
 const codeGone = 499
 
-// unavailable returns the 503 of a request that did not start.
-func unavailable(reason string) *protocol.Failure {
-	return &protocol.Failure{Status: http.StatusServiceUnavailable, Reason: reason}
-}
-
 // fail responds to a request that has no response from a model server. It panics with
 // http.ErrAbortHandler if the client has left.
 func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
@@ -109,7 +104,7 @@ func (call *request) failureFor(err error) (failure *protocol.Failure, clientLef
 		return &protocol.Failure{Status: http.StatusBadGateway, Started: true, Reason: err.Error()}, false
 	default:
 		// For example, err is the cause with which the node stops.
-		failure = unavailable(err.Error())
+		failure = protocol.Unavailable(err.Error())
 		failure.Kind = exchange.KindOf(err)
 		failure.Started = call.Owner != nil && call.Owner.Attempted()
 		return failure, false

@@ -150,13 +150,13 @@ func (c *checker) isAlias(model string) (bool, *protocol.Failure) {
 			break
 		}
 		if err := retry.Sleep(c.r.Context(), lookupPause); err != nil {
-			return false, unavailable(err.Error())
+			return false, protocol.Unavailable(err.Error())
 		}
 	}
 
 	if primary := c.shared.Cluster.Primary(call.Group); primary.Node == "" {
 		waited := max(c.cfg.Limits.HoldTime, time.Since(call.Began).Truncate(time.Second))
-		return false, unavailable("there is no " + c.call.ServerNoun() + "; " + primary.TimeoutReason(waited))
+		return false, protocol.Unavailable("there is no " + c.call.ServerNoun() + "; " + primary.TimeoutReason(waited))
 	}
 
 	// There is a primary, but it has sent no list for the whole hold time. Cache the name as not

@@ -17,7 +17,7 @@ import (
 
 	"github.com/tidwall/gjson"
 
-	"github.com/hastate/hastate/internal/gate/clientside"
+	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/jsonscan"
 	"github.com/hastate/hastate/internal/gate/reqinfo"
 )
@@ -118,7 +118,7 @@ func (g *Gate) describeAlias(call *request, out *http.Request) *http.Response {
 
 	description := groupList{
 		status: http.StatusOK,
-		header: clientside.CopyHeaders(list.header, corsHeaders),
+		header: exchange.CopyHeaders(list.header, corsHeaders),
 		body:   openAIList.aliasEntry(call.Alias, call.route.ServedModel, list.body),
 	}
 	description.header.Set("Content-Type", "application/json")
@@ -142,7 +142,7 @@ func (g *Gate) listModels(call *request, out *http.Request, format listFormat) *
 		body:   jsonscan.Line(map[string]any{"object": "list", format.arrayField: entries}),
 	}
 	for _, list := range lists {
-		maps.Copy(merged.header, clientside.CopyHeaders(list.header, corsHeaders))
+		maps.Copy(merged.header, exchange.CopyHeaders(list.header, corsHeaders))
 	}
 	return merged.response(out)
 }

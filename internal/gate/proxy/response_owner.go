@@ -155,7 +155,7 @@ func (t *signingTransport) signer() responses.Signer {
 func (t *signingTransport) verify(signedID string) (string, *protocol.Failure) {
 	signer := t.signer()
 	if signer.Secret == "" {
-		return "", unavailable("this node has not joined its cluster yet")
+		return "", protocol.Unavailable("this node has not joined its cluster yet")
 	}
 	serverID, err := signer.Verify(signedID)
 	if err != nil {

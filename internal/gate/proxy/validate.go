@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/gate/clientside"
+	"github.com/hastate/hastate/internal/gate/clientside/fallbackurl"
 	"github.com/hastate/hastate/internal/gate/inference"
 )
 
@@ -233,7 +233,7 @@ func validateFallback(f *Fallback) error {
 		case isURL && i < len(f.Targets)-1:
 			return errors.New("a URL is the last resort: list at most one, at the end")
 		case isURL:
-			return clientside.ValidateFallbackURL(target)
+			return fallbackurl.Validate(target)
 		case target != FallbackStandby && target != FallbackLocal:
 			return fmt.Errorf("unknown target %q: use %s, %s or a URL such as https://api.example.org/v1",
 				target, FallbackStandby, FallbackLocal)

@@ -308,3 +308,6 @@ func HostOf(s string) string {
 	}
 	return strings.ToLower(strings.TrimSuffix(s, "."))
 }
+
+// UnknownModel reports whether a model's identity has neither name nor version.
+func UnknownModel(id string) bool { return id == "" || id == ":" }

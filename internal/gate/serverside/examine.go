@@ -25,11 +25,11 @@ func (v *Visit) examine(req *http.Request) (*http.Response, *protocol.Failure) {
 	defer func() { _ = req.Body.Close() }()
 	fields, err := io.ReadAll(io.LimitReader(req.Body, gate.cfg.Limits.KeptBody))
 	if err != nil {
-		return nil, protocol.UnavailableIf(true, err.Error())
+		return nil, protocol.Unavailable(err.Error())
 	}
 	support, err := prefill.Probe(gate.Channel(req).Poster(req.Context()), string(fields))
 	if err != nil {
-		return nil, protocol.UnavailableIf(true, err.Error())
+		return nil, protocol.Unavailable(err.Error())
 	}
 
 	body := jsonscan.Line(protocol.Examination{Support: &support})

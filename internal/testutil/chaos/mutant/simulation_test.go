@@ -13,7 +13,7 @@ const clientSide = "internal/gate/clientside/"
 // sendCopies changes the gate so that it sends more copies of the attempts that meet a condition.
 func sendCopies(count, condition string) []Change {
 	return []Change{
-		{File: clientSide + "attempt.go", Old: `"fmt"`, New: `"fmt"; "io"`},
+		{File: clientSide + "attempt.go", Old: `"context"`, New: `"context"; "io"`},
 		{File: clientSide + "attempt.go", Old: "g.parseAhead(call)", New: `
 			if dest.local == nil && req.Body != nil && ` + condition + ` {
 				body, _ := io.ReadAll(req.Body)
@@ -73,7 +73,7 @@ var simulationMutants = []Mutant{
 		Name:    "ignores-priority",
 		Faults:  withoutFaults,
 		Check:   "time to first token of urgent requests, median",
-		Changes: replace(clientSide+"priority.go", "rank := order.Rank(", "rank := 0 * order.Rank("),
+		Changes: replace(clientSide+"queue/priority.go", "rank := order.Rank(", "rank := 0 * order.Rank("),
 	},
 	{
 		Name:    "resumes-four-times",
@@ -95,7 +95,7 @@ var simulationMutants = []Mutant{
 		Changes: []Change{
 			{File: clientSide + "resume.go", Old: "StreamText: g.cfg.StreamText,", New: ""},
 			// A probe that runs beside the server takes only one round trip.
-			{File: clientSide + "prefill.go", Old: "if dest.local == nil {", New: "if false {"},
+			{File: clientSide + "capability/prefill.go", Old: "if s.Remote {", New: "if false {"},
 		},
 	},
 	{
@@ -185,10 +185,10 @@ var simulationMutants = []Mutant{
 		Faults: withFaults,
 		Check:  "a request is kept from the last server",
 		Changes: []Change{
-			{File: clientSide + "pool.go", Old: "servers = p.leastTroubled(troubled)", New: "_ = troubled"},
+			{File: clientSide + "pool/pool.go", Old: "servers = p.leastTroubled(troubled)", New: "_ = troubled"},
 			{
-				File: clientSide + "pool.go",
-				Old:  "(report.Stalled || report.Wrong) && slices.ContainsFunc(p.servers(), p.isWorking)",
+				File: clientSide + "pool/pool.go",
+				Old:  "(report.Stalled || report.Wrong) && slices.ContainsFunc(p.Servers(), p.isWorking)",
 				New:  "report.Stalled || report.Wrong",
 			},
 		},

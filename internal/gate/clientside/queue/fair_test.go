@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package fairqueue
+package queue
 
 import (
 	"fmt"
@@ -14,7 +14,7 @@ func always(string) bool { return true }
 func never(string) bool  { return false }
 
 // push adds items whose first letter is their client.
-func push(q *Queue[string], items string, limit int) (dropped []string) {
+func push(q *fairQueue[string], items string, limit int) (dropped []string) {
 	for item := range strings.FieldsSeq(items) {
 		if d, full := q.Push(item[0], item, limit); full {
 			dropped = append(dropped, d)
@@ -23,7 +23,7 @@ func push(q *Queue[string], items string, limit int) (dropped []string) {
 	return dropped
 }
 
-func popAll(q *Queue[string], usable, preferred func(string) bool) string {
+func popAll(q *fairQueue[string], usable, preferred func(string) bool) string {
 	var items []string
 	for item, ok := q.Pop(usable, preferred); ok; item, ok = q.Pop(usable, preferred) {
 		items = append(items, item)
@@ -32,7 +32,7 @@ func popAll(q *Queue[string], usable, preferred func(string) bool) string {
 }
 
 func TestPop_UrgentItemsAndThenClientsInTurn(t *testing.T) {
-	var q Queue[string]
+	var q fairQueue[string]
 	push(&q, "a1 a2 a3 a4 b1 b2 b3", 100)
 	q.Pop(always, never)
 	q.Pop(always, never)
@@ -49,7 +49,7 @@ func TestPop_UrgentItemsAndThenClientsInTurn(t *testing.T) {
 
 func TestPop_TheClientWithTheLeastLoadGoesFirst(t *testing.T) {
 	loads := map[any]int{byte('a'): 2}
-	q := Queue[string]{Load: func(client any) int { return loads[client] }}
+	q := fairQueue[string]{Load: func(client any) int { return loads[client] }}
 	push(&q, "a1 a2 b1 b2 b3", 100)
 
 	var got []string
@@ -64,7 +64,7 @@ func TestPop_TheClientWithTheLeastLoadGoesFirst(t *testing.T) {
 }
 
 func TestPop_NewClientsDoNotStarveABatch(t *testing.T) {
-	var q Queue[string]
+	var q fairQueue[string]
 	push(&q, "b1 b2 b3", 100)
 	var got []string
 	for range 5 {
@@ -79,7 +79,7 @@ func TestPop_NewClientsDoNotStarveABatch(t *testing.T) {
 }
 
 func TestPop_SkipsUnusableItems(t *testing.T) {
-	var q Queue[string]
+	var q fairQueue[string]
 	push(&q, "a1 a2 b1", 100)
 	if got := popAll(&q, func(item string) bool { return item[1] == '2' }, always); got != "a2" || q.Len() != 2 {
 		t.Errorf("got %q, and %d left", got, q.Len())
@@ -87,7 +87,7 @@ func TestPop_SkipsUnusableItems(t *testing.T) {
 }
 
 func TestPop_APreferenceDelaysTheFirstItemOnlySoLong(t *testing.T) {
-	var q Queue[string]
+	var q fairQueue[string]
 	push(&q, "a0"+strings.Repeat(" a+", lookahead+1), 100)
 	got, want := popAll(&q, always, func(item string) bool {
 		return item == "a+"
@@ -98,7 +98,7 @@ func TestPop_APreferenceDelaysTheFirstItemOnlySoLong(t *testing.T) {
 }
 
 func TestPush_AFullQueueDropsFromTheLongestLine(t *testing.T) {
-	var q Queue[string]
+	var q fairQueue[string]
 	got, want := fmt.Sprint(push(&q, "a1 a2 a3 a4 b1 b2", 3)), "[a4 a3 b2]"
 	if got != want || q.Len() != 3 {
 		t.Errorf("dropped %s, want %s; %d left", got, want, q.Len())
@@ -106,7 +106,7 @@ func TestPush_AFullQueueDropsFromTheLongestLine(t *testing.T) {
 }
 
 func TestRank_OrdersOnlyAClientsOwnItems(t *testing.T) {
-	q := Queue[string]{Rank: func(item string) int64 { return int64(item[1]) }}
+	q := fairQueue[string]{Rank: func(item string) int64 { return int64(item[1]) }}
 	push(&q, "a9 a5x a5y", 10)
 	push(&q, "b1 b0", 10)
 	q.PushUrgent("a9r")
@@ -125,7 +125,7 @@ func TestRank_OrdersOnlyAClientsOwnItems(t *testing.T) {
 }
 
 func TestPush_ByRankAndThenByArrival(t *testing.T) {
-	q := Queue[string]{
+	q := fairQueue[string]{
 		Rank:    func(item string) int64 { return int64(item[1]) },
 		Arrival: func(item string) time.Time { return time.Unix(int64(item[2]), 0) },
 	}

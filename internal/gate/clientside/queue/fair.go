@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package fairqueue is a queue that gives its clients equal shares.
-package fairqueue
+package queue
 
 import (
 	"math"
@@ -13,9 +12,9 @@ import (
 // row it passes over the first.
 const lookahead = 8
 
-// Queue serves urgent items first, and then the client with the least load. Clients with the same
+// fairQueue serves urgent items first, and then the client with the least load. Clients with the same
 // load take turns. The zero value is empty. The caller synchronizes it.
-type Queue[T comparable] struct {
+type fairQueue[T comparable] struct {
 	// Rank orders a client's items, the lowest first. If it is nil, all are equal.
 	Rank func(T) int64
 	// Arrival orders those of the same rank. If it is nil, they keep the order of Push.
@@ -38,16 +37,16 @@ type line[T comparable] struct {
 	passed int
 }
 
-func (q *Queue[T]) before(a, b T) bool { return q.Rank != nil && q.Rank(a) < q.Rank(b) }
+func (q *fairQueue[T]) before(a, b T) bool { return q.Rank != nil && q.Rank(a) < q.Rank(b) }
 
 // goesAhead reports whether a's place in its client's line is before that of b.
-func (q *Queue[T]) goesAhead(a, b T) bool {
+func (q *fairQueue[T]) goesAhead(a, b T) bool {
 	cameEarlier := q.Arrival != nil && q.Arrival(a).Before(q.Arrival(b))
 	return q.before(a, b) || (cameEarlier && !q.before(b, a))
 }
 
 // Ends yields the first and the last item of each client, and all urgent items.
-func (q *Queue[T]) Ends(yield func(T) bool) {
+func (q *fairQueue[T]) Ends(yield func(T) bool) {
 	for _, l := range q.turns {
 		if !yield(l.items[0]) || !yield(l.items[len(l.items)-1]) {
 			return
@@ -57,20 +56,20 @@ func (q *Queue[T]) Ends(yield func(T) bool) {
 }
 
 // Len is the number of items.
-func (q *Queue[T]) Len() int { return q.size }
+func (q *fairQueue[T]) Len() int { return q.size }
 
 // Clients is the number of clients that have items.
-func (q *Queue[T]) Clients() int { return len(q.turns) }
+func (q *fairQueue[T]) Clients() int { return len(q.turns) }
 
 // PushUrgent adds an item that goes before all clients.
-func (q *Queue[T]) PushUrgent(item T) {
+func (q *fairQueue[T]) PushUrgent(item T) {
 	q.urgent.items = append(q.urgent.items, item)
 	q.size++
 }
 
 // Push adds an item of a client, which must be comparable. If the queue already has limit items, it
 // drops the last item of the client with the most, and returns that. It may be the item itself.
-func (q *Queue[T]) Push(client any, item T, limit int) (dropped T, full bool) {
+func (q *fairQueue[T]) Push(client any, item T, limit int) (dropped T, full bool) {
 	i := slices.IndexFunc(q.turns, func(l *line[T]) bool { return l.client == client })
 	if i < 0 {
 		if i = len(q.turns); i > 0 && q.turns[i-1] == q.served {
@@ -98,7 +97,7 @@ func (q *Queue[T]) Push(client any, item T, limit int) (dropped T, full bool) {
 
 // Pop removes and returns the next item that is usable. Within a client's turn, it prefers an item
 // among the first few for which preferred returns true.
-func (q *Queue[T]) Pop(usable, preferred func(T) bool) (item T, ok bool) {
+func (q *fairQueue[T]) Pop(usable, preferred func(T) bool) (item T, ok bool) {
 	if i := slices.IndexFunc(q.urgent.items, usable); i >= 0 {
 		return q.take(&q.urgent, i), true
 	}
@@ -128,7 +127,7 @@ func (q *Queue[T]) Pop(usable, preferred func(T) bool) (item T, ok bool) {
 
 // nextTurn returns the position in turns of the client to serve, or -1 if none has a usable item.
 // By turns alone, a client with long requests would come to hold nearly all slots.
-func (q *Queue[T]) nextTurn(usable func(T) bool) int {
+func (q *fairQueue[T]) nextTurn(usable func(T) bool) int {
 	next := -1
 	least := math.MaxInt
 	for turn, l := range q.turns {
@@ -145,7 +144,7 @@ func (q *Queue[T]) nextTurn(usable func(T) bool) int {
 }
 
 // Remove reports whether the item was in the queue.
-func (q *Queue[T]) Remove(item T) bool {
+func (q *fairQueue[T]) Remove(item T) bool {
 	for _, l := range append([]*line[T]{&q.urgent}, q.turns...) {
 		if i := slices.Index(l.items, item); i >= 0 {
 			q.take(l, i)
@@ -155,7 +154,7 @@ func (q *Queue[T]) Remove(item T) bool {
 	return false
 }
 
-func (q *Queue[T]) take(l *line[T], i int) T {
+func (q *fairQueue[T]) take(l *line[T], i int) T {
 	item := l.items[i]
 	l.items = slices.Delete(l.items, i, i+1)
 	if len(l.items) == 0 {

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package clientside
+package pool
 
 import (
 	"context"
@@ -16,16 +16,16 @@ import (
 // They could not leave its queue for the others.
 
 const (
-	// returnSkew is how far apart a gate may learn of servers that have come back together: the default
+	// ReturnSkew is how far apart a gate may learn of servers that have come back together: the default
 	// interval of their health checks.
-	returnSkew = 500 * time.Millisecond
+	ReturnSkew = 500 * time.Millisecond
 	// recoveryTime is how long after the first server the others are expected.
 	recoveryTime = 2 * time.Minute
 )
 
 // updateUsualSize records that the pool has had so many servers for the time elapsed. One that stays
 // away for longer than a start may take is no longer expected: it was removed, or is a spare.
-func (p *pool) updateUsualSize(present int, elapsed time.Duration) {
+func (p *Pool) updateUsualSize(present int, elapsed time.Duration) {
 	if present == 0 {
 		return
 	}
@@ -38,27 +38,25 @@ func (p *pool) updateUsualSize(present int, elapsed time.Duration) {
 
 // isRecovering reports whether more servers are expected after an outage. What the present ones
 // cannot run then waits at the gate.
-func (p *pool) isRecovering(now time.Time, present int) bool {
+func (p *Pool) isRecovering(now time.Time, present int) bool {
 	return int64(present) < p.usualSize.Load() && now.Sub(time.Unix(0, p.outageEnded.Load())) < recoveryTime
 }
 
-// endOutage is called by a held request whose pool has a server again. If nothing shows how many
-// requests that server can run, it waits briefly for the others.
-func (g *Gate) endOutage(ctx context.Context, group string) {
-	pool := g.pools[group]
-	pool.outageEnded.Store(time.Now().UnixNano())
-	g.holdMu.Lock()
-	held := g.heldByGroup[group]
-	g.holdMu.Unlock()
+// UsuallyHasSeveral reports whether several servers have lately worked at once.
+func (p *Pool) UsuallyHasSeveral() bool { return p.usualSize.Load() > 1 }
 
+// EndOutage is called by a held request when the pool has a server again. held counts the group's held
+// requests. If nothing shows how many that server can run, it waits briefly for the others.
+func (p *Pool) EndOutage(ctx context.Context, held int) {
+	p.outageEnded.Store(time.Now().UnixNano())
 	mayOverflow := func(s balance.Server) bool {
 		sizeIsKnown := s.Window > 0 && (!s.Learned || s.Slots > 0)
 		return !sizeIsKnown && held > s.PeakRunning
 	}
-	retry.PollFor(ctx, returnSkew, queuedInterval, func() bool {
-		pool.poll(queuedInterval, queuedInterval)
-		servers := pool.servers()
-		enough := len(servers) >= min(held, int(pool.usualSize.Load()))
+	retry.PollFor(ctx, ReturnSkew, queuedInterval, func() bool {
+		p.poll(queuedInterval, queuedInterval)
+		servers := p.Servers()
+		enough := len(servers) >= min(held, int(p.usualSize.Load()))
 		return enough || !slices.ContainsFunc(servers, mayOverflow)
 	})
 }

@@ -1,13 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package clientside
+// Package keynames tells an application gate the names of its clients' API keys. That gate has no
+// keys, so it asks the members, and caches their responses.
+package keynames
 
 import (
 	"context"
 	"crypto/sha256"
 	"maps"
 	"net/http"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -28,6 +29,8 @@ const (
 	slowLookupTimeout = 15 * time.Second
 	// untilLookupEnds is longer than any lookup.
 	untilLookupEnds = 2 * slowLookupTimeout
+	// retryPause is how often a request checks whether a member can be reached again.
+	retryPause = 100 * time.Millisecond
 	// The requests that have waited for a lookup go on turnTime apart, so that the key's limits admit
 	// those that came first. None waits more than maxTurnWait for that.
 	turnTime    = 50 * time.Microsecond
@@ -38,12 +41,26 @@ const (
 
 type keyHash = [sha256.Size]byte
 
-// keyNames caches what the members have told an application gate about its clients' API keys.
-type keyNames struct {
+// Cache has what the members have told an application gate about its clients' API keys.
+type Cache struct {
+	cfg *exchange.Config
+	// members returns the nodes to ask about a request for a group, the best first.
+	members func(group string) []string
+	// background has the goroutines of the lookups.
+	background sync.WaitGroup
+
 	// mu guards byHash and its entries.
 	mu     sync.Mutex
 	byHash map[keyHash]*keyLookup
 }
+
+// New returns an empty cache. members returns the nodes to ask, the best first.
+func New(cfg *exchange.Config, members func(group string) []string) *Cache {
+	return &Cache{cfg: cfg, members: members, byHash: map[keyHash]*keyLookup{}}
+}
+
+// Close waits for the running lookups. Call it after the last request has ended.
+func (c *Cache) Close() { c.background.Wait() }
 
 type keyLookup struct {
 	// name is empty if the key is invalid, or no member has responded yet.
@@ -69,98 +86,97 @@ const (
 	lookupUnreachable
 )
 
-// AwaitKeyName is KeyName for a request whose limits depend on the name. While no member can be
+// AwaitName is Name for a request whose limits depend on the name. While no member can be
 // reached, it waits for up to the hold time, as the request would have to anyway. answered is set
 // if a member has checked the keys.
-func (g *Gate) AwaitKeyName(
+func (c *Cache) AwaitName(
 	ctx context.Context,
 	request *exchange.Exchange,
 	keys []string,
 ) (name string, answered bool, _ *protocol.Failure) {
-	holdTime := g.cfg.Limits.HoldTime
+	holdTime := c.cfg.Limits.HoldTime
 	for {
-		name, outcome := g.lookUpKey(ctx, request.Group, keys, untilLookupEnds)
+		name, outcome := c.lookUpKey(ctx, request.Group, keys, untilLookupEnds)
 		if name != "" || outcome != lookupUnreachable {
 			return name, outcome == lookupAnswered && ctx.Err() == nil, nil
 		}
 		if time.Since(request.Began) >= holdTime {
-			timedOut := g.cfg.Cluster.Primary(request.Group).TimeoutReason(holdTime)
-			return "", false, unavailable("the model server cannot be reached; " + timedOut)
+			timedOut := c.cfg.Cluster.Primary(request.Group).TimeoutReason(holdTime)
+			return "", false, protocol.Unavailable("the model server cannot be reached; " + timedOut)
 		}
-		clientWaits := retry.Sleep(ctx, holdPoll) == nil
+		clientWaits := retry.Sleep(ctx, retryPause) == nil
 		if !clientWaits {
 			return "", false, nil // the request ends like any other whose client has left
 		}
 	}
 }
 
-// KeyName returns the name of the first valid one of a client's API keys, or "" if no member has
+// Name returns the name of the first valid one of a client's API keys, or "" if no member has
 // given one. Only a key that has no name yet waits for a member, preferably one of that group. The
 // lookup goes on after maxWait.
-func (g *Gate) KeyName(ctx context.Context, group string, keys []string, maxWait time.Duration) string {
-	name, _ := g.lookUpKey(ctx, group, keys, maxWait)
+func (c *Cache) Name(ctx context.Context, group string, keys []string, maxWait time.Duration) string {
+	name, _ := c.lookUpKey(ctx, group, keys, maxWait)
 	return name
 }
 
-func (g *Gate) lookUpKey(
+func (c *Cache) lookUpKey(
 	ctx context.Context,
 	group string,
 	keys []string,
 	maxWait time.Duration,
 ) (name string, _ lookupOutcome) {
-	cache := &g.keyNames
-	cache.mu.Lock()
-	defer cache.mu.Unlock()
-	lookup := cache.entry(sha256.Sum256([]byte(strings.Join(keys, "\n"))))
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	lookup := c.entry(sha256.Sum256([]byte(strings.Join(keys, "\n"))))
 	if lookup.running == nil && !time.Now().Before(lookup.expires) {
 		lookup.running = make(chan struct{})
 		timeout := protocol.PollTimeout
 		if lookup.outcome == lookupUnreachable {
 			timeout = slowLookupTimeout
 		}
-		g.background.Go(func() {
+		c.background.Go(func() {
 			// Other requests share the result, so the lookup outlives this one.
-			name, outcome := g.askKeyName(context.WithoutCancel(ctx), group, keys, timeout)
-			cache.finish(lookup, name, outcome)
+			name, outcome := c.askKeyName(context.WithoutCancel(ctx), group, keys, timeout)
+			c.finish(lookup, name, outcome)
 		})
 	}
 
 	if running := lookup.running; running != nil && lookup.name == "" {
 		turn := min(time.Duration(lookup.waiting)*turnTime, maxTurnWait)
 		lookup.waiting++
-		cache.mu.Unlock()
+		c.mu.Unlock()
 		select {
 		case <-running:
 			_ = retry.Sleep(ctx, turn) // the name is known either way
 		case <-time.After(maxWait):
 		case <-ctx.Done():
 		}
-		cache.mu.Lock()
+		c.mu.Lock()
 	}
 	return lookup.name, lookup.outcome
 }
 
 // entry finds or adds an entry. A full cache drops the keys without a name first. The caller holds
 // mu.
-func (k *keyNames) entry(hash keyHash) *keyLookup {
-	if lookup := k.byHash[hash]; lookup != nil {
+func (c *Cache) entry(hash keyHash) *keyLookup {
+	if lookup := c.byHash[hash]; lookup != nil {
 		return lookup
 	}
-	if len(k.byHash) >= maxKeyNames {
-		maps.DeleteFunc(k.byHash, func(_ keyHash, lookup *keyLookup) bool { return lookup.name == "" })
+	if len(c.byHash) >= maxKeyNames {
+		maps.DeleteFunc(c.byHash, func(_ keyHash, lookup *keyLookup) bool { return lookup.name == "" })
 	}
-	if len(k.byHash) >= maxKeyNames {
-		clear(k.byHash)
+	if len(c.byHash) >= maxKeyNames {
+		clear(c.byHash)
 	}
 	lookup := new(keyLookup)
-	k.byHash[hash] = lookup
+	c.byHash[hash] = lookup
 	return lookup
 }
 
 // finish ends a lookup. Without a response, the previous name stays.
-func (k *keyNames) finish(lookup *keyLookup, name string, outcome lookupOutcome) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
+func (c *Cache) finish(lookup *keyLookup, name string, outcome lookupOutcome) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	lookup.outcome = outcome
 	if outcome == lookupAnswered {
 		lookup.name = name
@@ -177,7 +193,7 @@ func (k *keyNames) finish(lookup *keyLookup, name string, outcome lookupOutcome)
 
 // askKeyName returns the first response of any member. It asks one more whenever one fails or is
 // slow.
-func (g *Gate) askKeyName(
+func (c *Cache) askKeyName(
 	ctx context.Context,
 	group string,
 	keys []string,
@@ -188,10 +204,10 @@ func (g *Gate) askKeyName(
 		// status is 0 without a response.
 		status int
 	}
-	nodes := g.membersServingFirst(group)
+	nodes := c.members(group)
 	results := make(chan result, len(nodes))
 	ask := func(node string) {
-		endpoint := g.cfg.Peers.Endpoint(node, group, protocol.HeaderKeyName, "")
+		endpoint := c.cfg.Peers.Endpoint(node, group, protocol.HeaderKeyName, "")
 		endpoint.Header[protocol.HeaderKeyName] = keys
 		status, body, err := endpoint.Do(ctx, timeout, http.MethodPost, "/", nil)
 		if err != nil {
@@ -205,7 +221,7 @@ func (g *Gate) askKeyName(
 	for next, failures := 0, 0; failures < len(nodes); next++ {
 		if next < len(nodes) {
 			node := nodes[next]
-			g.background.Go(func() { ask(node) })
+			c.background.Go(func() { ask(node) })
 		}
 		select {
 		case got := <-results:
@@ -222,20 +238,4 @@ func (g *Gate) askKeyName(
 		}
 	}
 	return "", outcome
-}
-
-// membersServingFirst returns the members, starting with a group's pool, to which the gate has open
-// connections.
-func (g *Gate) membersServingFirst(group string) []string {
-	var nodes []string
-	servers, _ := g.Pool(group)
-	for _, server := range servers {
-		nodes = append(nodes, server.Node)
-	}
-	for _, member := range g.members() {
-		if !slices.Contains(nodes, member) {
-			nodes = append(nodes, member)
-		}
-	}
-	return nodes
 }

@@ -1,11 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package clientside
+package pool
 
 import (
+	"context"
 	"slices"
 	"time"
 
+	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/gate/balance"
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/protocol"
@@ -47,13 +49,13 @@ func quietInterval(members int) time.Duration {
 }
 
 // poll calls pollMember for the members. In a large pool, it starts only one poll.
-func (p *pool) poll(shortest, longest time.Duration) {
+func (p *Pool) poll(shortest, longest time.Duration) {
 	p.sweep(p.members(), 1, func(node string) bool { return p.pollMember(node, shortest, longest) })
 }
 
 // sweep calls poll for each member, beginning at the cursor. In a large pool it stops after limit
 // polls have started, and the next sweep continues there. In a small pool, limit has no effect.
-func (p *pool) sweep(members []string, limit int, poll func(node string) (started bool)) {
+func (p *Pool) sweep(members []string, limit int, poll func(node string) (started bool)) {
 	first := int(p.cursor.Load())
 	started := 0
 	for i := range members {
@@ -71,7 +73,7 @@ func (p *pool) sweep(members []string, limit int, poll func(node string) (starte
 // pollMember asks another node for its report in the background, if that is due. The interval
 // between two polls is shortest after a change in the report, and then grows to longest. A change
 // of the load alone does not count.
-func (p *pool) pollMember(node string, shortest, longest time.Duration) (started bool) {
+func (p *Pool) pollMember(node string, shortest, longest time.Duration) (started bool) {
 	if node == p.cfg.Node {
 		return false
 	}
@@ -79,19 +81,19 @@ func (p *pool) pollMember(node string, shortest, longest time.Duration) (started
 }
 
 // inUse reports whether this gate has had a request for the pool lately, or has one queued.
-func (p *pool) inUse(now time.Time) bool {
-	return p.idleFor(now) < idleInterval || p.queue.length() > 0
+func (p *Pool) inUse(now time.Time) bool {
+	return p.idleFor(now) < idleInterval || p.queue.Len() > 0
 }
 
 // idleFor returns the time since a request last chose a server.
-func (p *pool) idleFor(now time.Time) time.Duration {
+func (p *Pool) idleFor(now time.Time) time.Duration {
 	return time.Duration(now.UnixNano() - p.lastUsed.Load())
 }
 
-// refresh is the watcher's round: it serves the queue, polls the members, and updates the average
+// Refresh is the watcher's round: it serves the queue, polls the members, and updates the average
 // load. It reports whether this gate is using the pool.
-func (p *pool) refresh(now time.Time) (active bool) {
-	queued := p.queue.length()
+func (p *Pool) Refresh(now time.Time) (active bool) {
+	queued := p.queue.Len()
 	active = p.inUse(now)
 	if queued > 0 {
 		p.poll(queuedInterval, busyInterval(queuedInterval, len(p.known)))
@@ -110,7 +112,7 @@ func (p *pool) refresh(now time.Time) (active bool) {
 	}
 	p.refreshed = now
 
-	servers := p.servers()
+	servers := p.Servers()
 	followsOthers := p.idleFor(now) < sharedIdleAfter && balance.AnyShared(servers)
 	p.pollRound(servers, active || followsOthers)
 	p.updateUsualSize(len(servers), elapsed)
@@ -120,7 +122,7 @@ func (p *pool) refresh(now time.Time) (active bool) {
 
 // updateAverageLoad adds a sample to the exponential moving average. elapsed is the time since the
 // last one. It is capped, so that one sample after a long gap does not replace the average.
-func (p *pool) updateAverageLoad(load int, elapsed time.Duration) {
+func (p *Pool) updateAverageLoad(load int, elapsed time.Duration) {
 	step := min(elapsed, 2*reportInterval)
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -128,7 +130,7 @@ func (p *pool) updateAverageLoad(load int, elapsed time.Duration) {
 }
 
 // pollRound starts the regular polls that are due. active is set if this gate is using the pool.
-func (p *pool) pollRound(servers []balance.Server, active bool) {
+func (p *Pool) pollRound(servers []balance.Server, active bool) {
 	// Rounds are reportInterval apart, so a poll that is due after exactly that time could just
 	// miss its round. Polls are therefore due half a round early.
 	const early = reportInterval / 2
@@ -164,7 +166,7 @@ func (p *pool) pollRound(servers []balance.Server, active bool) {
 
 // updateKnown records the members and their versions. One that is new or has a new version is
 // polled at the shortest interval again.
-func (p *pool) updateKnown(members []string) {
+func (p *Pool) updateKnown(members []string) {
 	known := make(map[string]string, len(members))
 	for _, node := range members {
 		known[node] = p.version(node)
@@ -176,10 +178,10 @@ func (p *pool) updateKnown(members []string) {
 	p.known = known
 }
 
-// pollRunning polls a server at which this gate has attempts. It does so more often if one of the
+// PollRunning polls a server at which this gate has attempts. It does so more often if one of the
 // attempts gets no data, or if the server has left the pool and so gets no regular polls. Only the
 // watcher calls it.
-func (p *pool) pollRunning(node string, running []*exchange.Attempt, now time.Time) {
+func (p *Pool) PollRunning(node string, running []*exchange.Attempt, now time.Time) {
 	_, isMember := p.known[node]
 	anyWaiting := slices.ContainsFunc(running, func(a *exchange.Attempt) bool { return a.Waited(now, reportInterval) })
 	longest := busyInterval(reportInterval, len(p.known))
@@ -189,11 +191,11 @@ func (p *pool) pollRunning(node string, running []*exchange.Attempt, now time.Ti
 	p.pollMember(node, reportInterval, longest)
 }
 
-// reachable reports whether some server accepts requests and has a gate that is not lost. It also
+// Reachable reports whether some server accepts requests and has a gate that is not lost. It also
 // starts polls, so that the next call has current reports. While all members are in service, the
 // first one's is enough.
-func (p *pool) reachable() bool {
-	servers := slices.DeleteFunc(p.servers(), p.isLost)
+func (p *Pool) Reachable() bool {
+	servers := slices.DeleteFunc(p.Servers(), p.isLost)
 	allInService := len(servers) > 0 && len(servers) == len(p.members())
 	if allInService {
 		p.pollMember(servers[0].Node, protocol.ReportTimeout, protocol.ReportTimeout)
@@ -201,4 +203,30 @@ func (p *pool) reachable() bool {
 		p.poll(protocol.ReportTimeout, protocol.ReportTimeout)
 	}
 	return len(servers) > 0
+}
+
+// PollAll asks the members for their reports now, in the background.
+func (p *Pool) PollAll() { p.poll(0, 0) }
+
+// AwaitReports waits for the polls that are in flight, until ctx ends.
+func (p *Pool) AwaitReports(ctx context.Context) {
+	for _, node := range p.members() {
+		_ = retry.Poll(ctx, time.Millisecond, func() bool { return !p.awaitsReport(node) })
+	}
+}
+
+// awaitsReport reports whether a poll of a node is in flight and worth waiting for. A silent node
+// is worth waiting for only while no server accepts requests.
+func (p *Pool) awaitsReport(node string) bool {
+	if !p.gates.Polling(node, p.group) {
+		return false
+	}
+	return !p.Silent(node) || len(p.Servers()) == 0
+}
+
+// ServesAdapters reports whether requests may be waiting for an adapter at some server. It also starts
+// polls, so that the next call has current reports.
+func (p *Pool) ServesAdapters() bool {
+	p.poll(reportInterval, busyInterval(reportInterval, len(p.members())))
+	return balance.AnyMixed(p.Servers())
 }

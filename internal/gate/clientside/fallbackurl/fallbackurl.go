@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package clientside
+// Package fallbackurl sends requests to a route's fallback URL: another provider's API, which must
+// learn nothing about the cluster or the client's credentials.
+package fallbackurl
 
 import (
 	"bytes"
@@ -8,6 +10,7 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
+	"log/slog"
 	"net"
 	"net/http"
 	"net/url"
@@ -16,9 +19,12 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/gate/buffer"
 	"github.com/hastate/hastate/internal/gate/dialect"
+	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/jsonscan"
 	"github.com/hastate/hastate/internal/gate/protocol"
 	"github.com/hastate/hastate/internal/gate/reqinfo"
@@ -29,20 +35,20 @@ import (
 // it to its own URL, so two clusters can back each other up without a loop.
 const viaFallback = "1.1 hastate-fallback"
 
-// urlTimeout is how long the URL has to begin its response. Without streaming that includes the
+// responseTimeout is how long the URL has to begin its response. Without streaming that includes the
 // whole generation, so it is as long as the default timeout of the OpenAI SDKs.
-const urlTimeout = 10 * time.Minute
+const responseTimeout = 10 * time.Minute
 
 // Only these headers pass between a client and the fallback URL. Any other may hold a credential or
 // describe the cluster or the operator's account.
 var (
-	urlRequestHeaders  = []string{"Content-Type", "Content-Encoding", "Accept", "Anthropic-Version"}
-	urlResponseHeaders = []string{"Content-Type", "Content-Encoding", "Content-Length", "Cache-Control"}
+	requestHeaders  = []string{"Content-Type", "Content-Encoding", "Accept", "Anthropic-Version"}
+	responseHeaders = []string{"Content-Type", "Content-Encoding", "Content-Length", "Cache-Control"}
 )
 
-// ValidateFallbackURL checks that text is the base URL of an API. Its errors do not quote the URL,
+// Validate checks that text is the base URL of an API. Its errors do not quote the URL,
 // which may contain a secret.
-func ValidateFallbackURL(text string) error {
+func Validate(text string) error {
 	parsed, err := url.Parse(text)
 	isHTTP := err == nil && (parsed.Scheme == "http" || parsed.Scheme == "https")
 	if !isHTTP || parsed.Hostname() == "" {
@@ -91,8 +97,8 @@ func joinURL(base, path string) string {
 	return strings.TrimSuffix(base, "/v1") + path
 }
 
-// newURLTransport returns the transport for requests to fallback URLs.
-func newURLTransport() *http.Transport {
+// newTransport returns the transport for requests to fallback URLs.
+func newTransport() *http.Transport {
 	dial := func(ctx context.Context, _, address string) (net.Conn, error) {
 		return sockets.Dial(ctx, &net.Dialer{Timeout: upstream.DialTimeout}, address)
 	}
@@ -103,47 +109,78 @@ func newURLTransport() *http.Transport {
 		DisableCompression:    true,
 		IdleConnTimeout:       upstream.ServerIdle,
 		MaxIdleConnsPerHost:   upstream.IdleConnections,
-		ResponseHeaderTimeout: urlTimeout,
+		ResponseHeaderTimeout: responseTimeout,
 	}
 }
 
-// sendToURL makes an attempt at the fallback URL. If that cannot serve, the request keeps waiting
-// for a primary.
-func (g *Gate) sendToURL(
+// Sender has the connections to the fallback URLs of one gate.
+type Sender struct {
+	transport *http.Transport
+	log       *slog.Logger
+	// warning limits how often failures are logged.
+	warning rate.Sometimes
+}
+
+// NewSender returns a Sender that logs its failures.
+func NewSender(log *slog.Logger) *Sender {
+	return &Sender{transport: newTransport(), log: log, warning: rate.Sometimes{Interval: time.Minute}}
+}
+
+// Close closes the idle connections.
+func (s *Sender) Close() { s.transport.CloseIdleConnections() }
+
+// MayTake reports whether a stateless request may go to the URL of its route. The URL gets none that
+// came here as another gate's fallback, and none whose result would be useless from another model,
+// such as an embedding.
+func MayTake(request *exchange.Exchange, out *http.Request) bool {
+	looped := slices.ContainsFunc(out.Header["Via"], func(via string) bool {
+		return strings.Contains(via, viaFallback)
+	})
+	wrongModel := request.Info.ModelSpecific && request.Fallback.Model != ""
+	return out.Method == http.MethodPost && !request.GRPC && !looped && !wrongModel
+}
+
+// Send returns the response of the route's URL to a client's request. It fails unless that is a
+// result, or the client's own error.
+func (s *Sender) Send(
 	ctx context.Context,
-	call *call,
-	dest target,
+	request *exchange.Exchange,
 	out *http.Request,
 ) (*http.Response, *protocol.Failure) {
-	req, err := urlRequest(ctx, call, out)
+	req, err := newRequest(ctx, request, out)
 	if err != nil {
-		return nil, unavailable("the request cannot be sent to the fallback URL: " + err.Error())
+		return nil, protocol.Unavailable("the request cannot be sent to the fallback URL: " + err.Error())
 	}
 
-	res, err := g.urlTransport.RoundTrip(req)
+	res, err := s.transport.RoundTrip(req)
 	if err != nil {
-		failure := g.urlFailed(ctx, call, req, err)
+		failure := s.failed(ctx, request, req, err)
 		// Unless it is known that nothing was sent, the URL may have run the request.
 		failure.Started = upstream.Failure(err).Started
 		return nil, failure
 	}
 	if !isForClient(res.StatusCode) {
 		_ = res.Body.Close() // it may quote the operator's key
-		return nil, g.urlFailed(ctx, call, req, errors.New("status "+res.Status))
+		return nil, s.failed(ctx, request, req, errors.New("status "+res.Status))
 	}
 
-	res.Header = CopyHeaders(res.Header, urlResponseHeaders)
+	res.Header = exchange.CopyHeaders(res.Header, responseHeaders)
 	res.Trailer = nil
-	return res, g.accept(ctx, call, dest, res, nil)
+	return res, nil
 }
 
-// urlFailed returns the failure of an attempt at the fallback URL. It logs err at a limited rate,
+// failed returns the failure of an attempt at the fallback URL. It logs err at a limited rate,
 // unless the attempt was canceled.
-func (g *Gate) urlFailed(ctx context.Context, call *call, req *http.Request, err error) *protocol.Failure {
+func (s *Sender) failed(
+	ctx context.Context,
+	request *exchange.Exchange,
+	req *http.Request,
+	err error,
+) *protocol.Failure {
 	if ctx.Err() == nil {
-		g.urlWarning.Do(func() {
-			g.cfg.Log.Warn("request to the fallback URL failed",
-				"group", call.Group,
+		s.warning.Do(func() {
+			s.log.Warn("request to the fallback URL failed",
+				"group", request.Group,
 				"host", req.URL.Host,
 				"error", err)
 		})
@@ -161,41 +198,30 @@ func isForClient(status int) bool {
 	}
 }
 
-// CopyHeaders returns the headers with the given names.
-func CopyHeaders(from http.Header, names []string) http.Header {
-	to := http.Header{}
-	for _, name := range names {
-		if values, ok := from[name]; ok {
-			to[name] = values
-		}
-	}
-	return to
-}
-
-// urlRequest builds the request for the fallback URL from the client's path and body. It omits the
+// newRequest builds the request for the fallback URL from the client's path and body. It omits the
 // query, which may hold a key.
-func urlRequest(ctx context.Context, call *call, out *http.Request) (*http.Request, error) {
+func newRequest(ctx context.Context, request *exchange.Exchange, out *http.Request) (*http.Request, error) {
 	path := (&url.URL{Path: out.URL.Path}).EscapedPath()
-	req, err := http.NewRequestWithContext(ctx, out.Method, joinURL(call.Fallback.URL(), path), http.NoBody)
+	req, err := http.NewRequestWithContext(ctx, out.Method, joinURL(request.Fallback.URL(), path), http.NoBody)
 	if err != nil {
 		return nil, err
 	}
 
-	req.Header = CopyHeaders(out.Header, urlRequestHeaders)
+	req.Header = exchange.CopyHeaders(out.Header, requestHeaders)
 	req.Header.Set("Via", viaFallback)
-	if call.Fallback.Authorization != nil {
-		authorization := call.Fallback.Authorization()
+	if request.Fallback.Authorization != nil {
+		authorization := request.Fallback.Authorization()
 		req.Header.Set("Authorization", authorization)
-		if call.Info.Dialect == dialect.Messages {
+		if request.Info.Dialect == dialect.Messages {
 			// Anthropic's API takes the key in a header of its own.
 			req.Header.Set("X-Api-Key", strings.TrimPrefix(authorization, "Bearer "))
 		}
 	}
 
-	if call.Body == nil {
+	if request.Body == nil {
 		return req, nil
 	}
-	body, err := urlBody(call, out)
+	body, err := requestBody(request, out)
 	if err != nil {
 		return nil, err
 	}
@@ -204,25 +230,25 @@ func urlRequest(ctx context.Context, call *call, out *http.Request) (*http.Reque
 	return req, nil
 }
 
-// urlBody returns the client's body, with the model name that the fallback URL should get.
-func urlBody(call *call, out *http.Request) ([]byte, error) {
+// requestBody returns the client's body, with the model name that the fallback URL should get.
+func requestBody(request *exchange.Exchange, out *http.Request) ([]byte, error) {
 	// Buffer the whole body first, so that the request can still go to a primary if the URL fails.
-	for !call.Body.Ended.Load() {
-		if !call.Body.ReadMore() {
+	for !request.Body.Ended.Load() {
+		if !request.Body.ReadMore() {
 			break
 		}
 	}
-	body, whole := call.Body.Load()
+	body, whole := request.Body.Load()
 	if !whole {
 		return nil, buffer.ErrNotKept
 	}
 
 	switch {
-	case call.Fallback.Model != "":
-		return withModel(body, call.Fallback.Model)
-	case call.Alias != "":
+	case request.Fallback.Model != "":
+		return withModel(body, request.Fallback.Model)
+	case request.Alias != "":
 		// Restore the client's name, because only this cluster's servers know Route.ServedModel.
-		return reqinfo.WithModel(out.Header.Get("Content-Type"), body, call.Alias), nil
+		return reqinfo.WithModel(out.Header.Get("Content-Type"), body, request.Alias), nil
 	default:
 		return body, nil
 	}

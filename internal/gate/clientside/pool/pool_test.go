@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package clientside
+package pool
 
 import (
 	"context"
@@ -12,15 +12,54 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/gate/balance"
+	"github.com/hastate/hastate/internal/gate/clientside/queue"
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/peers"
 	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
+// addresses is a cluster without a primary. It has the address of each node's gate.
+type addresses map[string]string
+
+func (addresses) Primary(string) routing.Primary { return routing.Primary{} }
+func (addresses) Standbys(string) []string       { return nil }
+func (addresses) Changed() <-chan struct{}       { return nil }
+func (a addresses) Peer(node string) (routing.Peer, bool) {
+	return routing.Peer{Address: a[node]}, a[node] != ""
+}
+
+func configOf(cluster addresses) *exchange.Config {
+	return &exchange.Config{Node: "entry", Cluster: &routing.View{Live: routing.Live{Cluster: cluster}}}
+}
+
+// failedAt are the Attempts of a request that some nodes have just failed.
+type failedAt []string
+
+func (f failedAt) Avoids(node string) bool     { return slices.Contains(f, node) }
+func (f failedAt) HasFailed(node string) bool  { return slices.Contains(f, node) }
+func (f failedAt) Failures() []string          { return f }
+func (failedAt) OutputVersion() (string, bool) { return "", false }
+func (failedAt) Rival() (string, bool)         { return "", false }
+
+// newPair returns a pool of n1 and n2, which send the given reports. It needs synctest.
+func newPair(t *testing.T, reports map[string]balance.Report) *Pool {
+	t.Helper()
+	gates := peers.New(peers.Transport{Report: func(_ context.Context, node, _ string) (balance.Report, error) {
+		return reports[node], nil
+	}})
+	t.Cleanup(gates.Close)
+	cfg := configOf(nil)
+	cfg.Cluster.Live.Members = func(string) []string { return []string{"n1", "n2"} }
+	p := New(cfg, "", nil, gates)
+	p.PollAll()
+	synctest.Wait()
+	return p
+}
+
 // polledPool is a pool of full servers, whose load differs in every report. It needs synctest.
 type polledPool struct {
-	*pool
+	*Pool
 	nodes    []string
 	polls    atomic.Int64
 	draining atomic.Bool
@@ -41,19 +80,19 @@ func newPolledPool(t *testing.T, size int) *polledPool {
 			t.Errorf("%d of %d polls were counted", gates.Sent(), p.polls.Load())
 		}
 	})
-	cfg := configOf(new(cluster))
+	cfg := configOf(nil)
 	cfg.Cluster.Live.Members = func(string) []string { return p.nodes }
-	p.pool = &pool{cfg: cfg, gates: gates, queue: newQueue()}
+	p.Pool = New(cfg, "", nil, gates)
 	return p
 }
 
 // run acts as the watcher for d, and returns the polls per second.
-func (p *polledPool) run(d, step time.Duration, each func(*pool)) float64 {
+func (p *polledPool) run(d, step time.Duration, each func(*Pool)) float64 {
 	before := p.polls.Load()
 	for range d / step {
 		wait.Elapse(step)
-		each(p.pool)
-		p.refresh(time.Now())
+		each(p.Pool)
+		p.Refresh(time.Now())
 		synctest.Wait()
 	}
 	return float64(p.polls.Load()-before) / d.Seconds()
@@ -64,17 +103,17 @@ func TestPool_PollsDoNotGrowWithSize(t *testing.T) {
 	for name, c := range map[string]struct {
 		step time.Duration
 		most float64
-		each func(*pool)
+		each func(*Pool)
 	}{
-		"idle":          {time.Second, 0.4, func(*pool) {}},
-		"health checks": {time.Second, 1.4, func(p *pool) { p.reachable() }},
-		"requests":      {reportInterval, 8, func(p *pool) { p.lastUsed.Store(time.Now().UnixNano()) }},
-		"streams": {reportInterval, 8, func(p *pool) {
+		"idle":          {time.Second, 0.4, func(*Pool) {}},
+		"health checks": {time.Second, 1.4, func(p *Pool) { p.Reachable() }},
+		"requests":      {reportInterval, 8, func(p *Pool) { p.lastUsed.Store(time.Now().UnixNano()) }},
+		"streams": {reportInterval, 8, func(p *Pool) {
 			for _, node := range p.members() {
-				p.pollRunning(node, nil, time.Now())
+				p.PollRunning(node, nil, time.Now())
 			}
 		}},
-		"queue": {queuedInterval, 40, func(p *pool) { p.enqueue(&ticket{}, true) }},
+		"queue": {queuedInterval, 40, func(p *Pool) { p.queue.Push(&queue.Ticket{}, true) }},
 	} {
 		for _, size := range []int{2, 32} {
 			synctest.Test(t, func(t *testing.T) {
@@ -97,18 +136,18 @@ func TestPool_PollsDoNotGrowAtTheStartOrInAnOutage(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		most float64
-		each func(*pool)
+		each func(*Pool)
 	}{
-		"idle":          {0.3, func(*pool) {}},
-		"health checks": {4.3, func(p *pool) { p.reachable() }},
-		"requests":      {4 * maxPolls, func(p *pool) { p.lastUsed.Store(time.Now().UnixNano()) }},
+		"idle":          {0.3, func(*Pool) {}},
+		"health checks": {4.3, func(p *Pool) { p.Reachable() }},
+		"requests":      {4 * maxPolls, func(p *Pool) { p.lastUsed.Store(time.Now().UnixNano()) }},
 	} {
 		for _, outage := range []bool{false, true} {
 			synctest.Test(t, func(t *testing.T) {
 				p := newPolledPool(t, 128)
 				p.draining.Store(outage)
-				if len(p.servers()) != 128 {
-					t.Errorf("a new gate would use %d servers", len(p.servers()))
+				if len(p.Servers()) != 128 {
+					t.Errorf("a new gate would use %d servers", len(p.Servers()))
 				}
 				if got := p.run(20*time.Second, reportInterval, c.each); got == 0 || got > c.most {
 					t.Errorf("%s, outage %v: %v polls per second, want at most %v", name, outage, got, c.most)
@@ -121,7 +160,7 @@ func TestPool_PollsDoNotGrowAtTheStartOrInAnOutage(t *testing.T) {
 func TestPool_PollsSoonAfterChange(t *testing.T) {
 	t.Parallel()
 	for name, change := range map[string]func(*polledPool){
-		"refusal":     func(p *polledPool) { p.release(slot{node: "0"}) },
+		"refusal":     func(p *polledPool) { (&Request{pool: p.Pool, slot: slot{node: "0"}}).Release() },
 		"request":     func(p *polledPool) { p.lastUsed.Store(time.Now().UnixNano()) },
 		"new version": func(p *polledPool) { p.cfg.Cluster.Live.Model = func(_, _ string) string { return "v2" } },
 		"return":      func(p *polledPool) { delete(p.known, "0") },
@@ -132,16 +171,16 @@ func TestPool_PollsSoonAfterChange(t *testing.T) {
 			a.BeginWait(time.Now())
 			wait.Elapse(reportInterval)
 			p.draining.Store(true)
-			p.pollRunning("0", []*exchange.Attempt{a}, time.Now())
+			p.PollRunning("0", []*exchange.Attempt{a}, time.Now())
 		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			p := newPolledPool(t, smallPool)
-			p.run(100*time.Second, time.Second, func(*pool) {})
+			p.run(100*time.Second, time.Second, func(*Pool) {})
 			p.draining.Store(true)
 			change(p)
-			p.run(reportInterval, reportInterval, func(*pool) {})
-			if p.report("0").Accepting {
+			p.run(reportInterval, reportInterval, func(*Pool) {})
+			if p.Report("0").Accepting {
 				t.Errorf("%s: the report is out of date", name)
 			}
 		})
@@ -155,7 +194,7 @@ func TestBalance_FullPoolIsNotSearched(t *testing.T) {
 		servers[i] = balance.Server{Node: strconv.Itoa(i), Report: balance.Report{Capacity: 4, Window: 4, Running: 4}}
 	}
 	servers[20].Running = 3
-	var s balanceState
+	var s Request
 	for {
 		node := s.pick(servers, exchange.BalanceSpill)
 		if s.choice == choiceQueued {
@@ -183,16 +222,12 @@ func TestBalance_ResponsesUpdateTheLoadInALargePool(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			p := newPolledPool(t, c.size)
-			request := &call{Exchange: new(exchange.Exchange)}
-			g := &Gate{cfg: p.cfg, gates: p.gates, pools: map[string]*pool{"": p.pool}}
+			request := p.NewRequest(new(exchange.Exchange), nil, failedAt{})
 			p.pollMember("0", 0, 0)
 			synctest.Wait()
-			request.balancing = &balanceState{}
-			g.assign(request, "0", make([]balance.Server, c.size))
-			if request.balancing.WantsLoad {
-				g.noteLoad("0", "", c.load)
-			}
-			if r := p.report("0"); r.Running != c.running || r.Own != c.own {
+			request.assign("0", make([]balance.Server, c.size))
+			request.NoteLoad("0", c.load)
+			if r := p.Report("0"); r.Running != c.running || r.Own != c.own {
 				t.Errorf("%+v: %d running and %d own", c, r.Running, r.Own)
 			}
 		})
@@ -202,7 +237,7 @@ func TestBalance_ResponsesUpdateTheLoadInALargePool(t *testing.T) {
 // A gate that has never seen a conversation must keep it on the version that another gate has
 // given it.
 func TestFit_AllGatesGiveAConversationTheSameVersion(t *testing.T) {
-	fresh := func() *pool { return &pool{cfg: configOf(new(cluster))} }
+	fresh := func() *Pool { return New(configOf(nil), "", nil, nil) }
 	pool := []balance.Server{{Node: "n1"}, {Node: "n2"}, {Node: "n3"}, {Node: "n4"}}
 	for _, mode := range []string{exchange.BalanceSpread, exchange.BalanceSpill} {
 		upgraded := map[byte]bool{}
@@ -212,12 +247,11 @@ func TestFit_AllGatesGiveAConversationTheSameVersion(t *testing.T) {
 				pool[i].Incoming = i >= len(pool)-step
 			}
 			for conversation := range byte(64) {
-				request := &call{Exchange: new(exchange.Exchange)}
+				request := new(exchange.Exchange)
 				request.Balance = mode
 				request.Info.Generates = true
-				request.alternatives = &alternatives{}
-				request.balancing = &balanceState{key: balance.Key{conversation}}
-				servers := fresh().candidates(request, slices.Clone(pool))
+				request.Info.Conversation = balance.Key{conversation}
+				servers := fresh().NewRequest(request, nil, failedAt{}).candidates(slices.Clone(pool))
 				if twoVersions(servers) || (upgraded[conversation] && !servers[0].Incoming) {
 					t.Fatalf("%s, step %d: conversation %d may go to %v", mode, step, conversation, servers)
 				}
@@ -233,15 +267,72 @@ func TestFit_AllGatesGiveAConversationTheSameVersion(t *testing.T) {
 }
 
 func TestBalance_RetriesPreferAnotherHost(t *testing.T) {
-	gates := map[string]routing.Peer{"a1": {Address: "a:1"}, "a2": {Address: "a:2"}, "b1": {Address: "b:1"}}
-	p := &pool{cfg: configOf(&cluster{peers: gates})}
-	request := &call{Exchange: new(exchange.Exchange)}
-	request.balancing = &balanceState{}
-	request.alternatives = &alternatives{}
-	request.alternatives.avoid(p.target("a1"))
-	got := p.candidates(request, []balance.Server{{Node: "a2"}, {Node: "b1"}})
+	p := New(configOf(addresses{"a1": "a:1", "a2": "a:2", "b1": "b:1"}), "", nil, nil)
+	request := p.NewRequest(new(exchange.Exchange), nil, failedAt{"a1"})
+	got := request.candidates([]balance.Server{{Node: "a2"}, {Node: "b1"}})
 	want := []balance.Server{{Node: "b1"}, {Node: "a2"}}
 	if !slices.EqualFunc(got, want, func(a, b balance.Server) bool { return a.Node == b.Node }) {
 		t.Errorf("got %v", got)
 	}
+}
+
+func TestPool_FollowsTheLoadOfOtherGatesBetweenRequests(t *testing.T) {
+	for name, c := range map[string]struct {
+		shared  bool
+		pause   time.Duration
+		follows bool
+	}{
+		"a pause in a chat": {true, 15 * time.Second, true},
+		"no other gate":     {false, 15 * time.Second, false},
+		"an idle gate":      {true, time.Minute, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			reports := map[string]balance.Report{}
+			p := newPair(t, reports)
+			p.lastUsed.Store(time.Now().UnixNano())
+
+			// The load grows by one in each round.
+			missed := 0
+			for load := range int(c.pause / reportInterval) {
+				reports["n2"] = balance.Report{Accepting: true, Shared: c.shared, Running: load}
+				wait.Elapse(reportInterval)
+				p.Refresh(time.Now())
+				synctest.Wait()
+				missed = max(missed, load-p.Report("n2").Running)
+			}
+			if follows := missed <= 1; follows != c.follows {
+				t.Errorf("%s: its report was up to %d rounds old", name, missed)
+			}
+		})
+	}
+}
+
+func TestPool_ExpectsOnlyServersThatHaveLatelyWorkedTogether(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		reports := map[string]balance.Report{}
+		p := newPair(t, reports)
+		for _, step := range []struct {
+			name     string
+			n1, n2   bool
+			duration time.Duration
+			want     int64
+		}{
+			{"a spare replaces a member that is down", false, true, time.Minute, 1},
+			{"both work", true, true, time.Minute, 2},
+			{"both are down", false, false, 2 * routing.MaxStartWait, 2},
+			{"one is still starting", true, false, routing.MaxStartWait / 2, 2},
+			{"it stays away", true, false, routing.MaxStartWait, 1},
+		} {
+			reports["n1"] = balance.Report{Accepting: step.n1}
+			reports["n2"] = balance.Report{Accepting: step.n2}
+			for range step.duration / idleInterval {
+				wait.Elapse(idleInterval)
+				p.Refresh(time.Now())
+				synctest.Wait()
+			}
+			if got := p.usualSize.Load(); got != step.want {
+				t.Errorf("%s: %d servers are expected, want %d", step.name, got, step.want)
+			}
+		}
+	})
 }

@@ -1,30 +1,33 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package clientside
+// Package capability finds out what a model server can do: continue a response, and report usage
+// unasked. Its probes run in the background, and concurrent streams share them.
+package capability
 
 import (
 	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"maps"
 	"net/http"
 	"sync"
 	"time"
 
-	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/engine/prefill"
 	"github.com/hastate/hastate/internal/gate/dialect"
 	"github.com/hastate/hastate/internal/gate/protocol"
+	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/gate/upstream"
 )
 
 const (
 	// prefillTTL is how long a probe serves new streams.
 	prefillTTL = 5 * time.Minute
-	// recentPrefill is how long a probe serves continuations. It is shorter than a server's
+	// RecentAge is how long a probe serves continuations. It is shorter than a server's
 	// restart, and long enough that the streams of one failure share a probe.
-	recentPrefill = 20 * time.Second
+	RecentAge = 20 * time.Second
 	// conversionTimeout bounds how long text waits for the check of its request's conversion.
 	conversionTimeout = 2 * time.Second
 	// maxVariants bounds the probes that new streams cause at one server within prefillTTL.
@@ -33,17 +36,23 @@ const (
 	maxPrefillProbes = 256
 )
 
-// prefillProbes runs and caches the probes that show what a server can continue. Concurrent streams
+// Cache runs and caches the probes that show what a server can continue. Concurrent streams
 // share a probe.
-type prefillProbes struct {
+type Cache struct {
 	// running has the goroutines of the probes.
 	running sync.WaitGroup
+	// forcedUsage maps each group that ProbeUsage has checked to a bool: whether its servers send
+	// the usage chunk unasked.
+	forcedUsage sync.Map
 
 	// mu guards the fields below.
 	mu     sync.Mutex
-	byKey  map[prefillKey]*prefillProbe
+	byKey  map[prefillKey]*Probe
 	closed bool
 }
+
+// NewCache returns a cache without probes.
+func NewCache() *Cache { return &Cache{byKey: map[prefillKey]*Probe{}} }
 
 // prefillKey has all that the result of a probe depends on.
 type prefillKey struct {
@@ -57,7 +66,7 @@ type prefillKey struct {
 	variant [sha256.Size]byte
 	// conversion is zero, except in the check of a conversion: the hash of the kinds of content.
 	conversion [sha256.Size]byte
-	// noWarning keeps the result out of Gate.Warnings, which advises resume.Always. It is set for
+	// noWarning keeps the result out of Warnings, which advises resume.Always. It is set for
 	// streams that have that mode, and for the usage probe.
 	noWarning bool
 }
@@ -68,21 +77,21 @@ func (k prefillKey) withoutFields() prefillKey {
 	return k
 }
 
-// prefillProbe is one probe, which may still be running.
-type prefillProbe struct {
+// Probe is one probe, which may still be running.
+type Probe struct {
 	key    prefillKey
 	began  time.Time
 	cancel context.CancelFunc
-	// previous is the result of the expired probe that this one renews, or the zero value.
-	previous prefill.Support
+	// Previous is the result of the expired probe that this one renews, or the zero value.
+	Previous prefill.Support
 	// done is closed once support and err are set.
 	done    chan struct{}
 	support prefill.Support
 	err     error
 }
 
-// finished reports whether support and err may be read.
-func (p *prefillProbe) finished() bool {
+// Finished reports whether the probe has its result.
+func (p *Probe) Finished() bool {
 	select {
 	case <-p.done:
 		return true
@@ -92,15 +101,18 @@ func (p *prefillProbe) finished() bool {
 }
 
 // reusable reports whether the probe is still running, or has succeeded and began within maxAge.
-func (p *prefillProbe) reusable(maxAge time.Duration) bool {
-	if !p.finished() {
+func (p *Probe) reusable(maxAge time.Duration) bool {
+	if !p.Finished() {
 		return true
 	}
 	return p.err == nil && time.Since(p.began) < maxAge
 }
 
-// wait returns the result of the probe, or the cause of ctx if that ends first.
-func (p *prefillProbe) wait(ctx context.Context) (prefill.Support, error) {
+// Support returns the result of a probe that has finished.
+func (p *Probe) Support() prefill.Support { return p.support }
+
+// Wait returns the result of the probe, or the cause of ctx if that ends first.
+func (p *Probe) Wait(ctx context.Context) (prefill.Support, error) {
 	select {
 	case <-p.done:
 		return p.support, p.err
@@ -109,59 +121,69 @@ func (p *prefillProbe) wait(ctx context.Context) (prefill.Support, error) {
 	}
 }
 
-// probePrefill returns a recent probe of what the server at dest can continue, for a continuation.
-// req is the request of an attempt there, and fields are those of its fields that the probe must
-// include. It does not block.
-func (g *Gate) probePrefill(call *call, dest target, req *http.Request, fields string) *prefillProbe {
-	key := g.probeKey(call, dest, fields)
-	newChannel := func() upstream.Channel { return g.sideChannel(dest, req) }
-	return g.prefills.start(key, recentPrefill, newChannel, probeWith(dest, fields))
+// Subject is what a probe examines.
+type Subject struct {
+	Group string
+	Node  string
+	// Model is the server's model version.
+	Model string
+	// Epoch is the lease under which the server is the primary, or 0.
+	Epoch uint64
+	// Remote is set if the server is behind another node's gate.
+	Remote bool
+	// Fields are those of a request's fields that the probe must include.
+	Fields string
+	// NoWarning keeps the result out of Warnings.
+	NoWarning bool
 }
 
-// probeAhead is probePrefill for a stream that is starting. The result is only a forecast, so a
-// probe with similar fields will do.
-func (g *Gate) probeAhead(call *call, dest target, req *http.Request, fields string) *prefillProbe {
-	key := g.probeKey(call, dest, fields)
-	newChannel := func() upstream.Channel { return g.sideChannel(dest, req) }
+func (s Subject) key() prefillKey {
+	return prefillKey{
+		group:     s.Group,
+		node:      s.Node,
+		model:     s.Model,
+		epoch:     s.Epoch,
+		fields:    sha256.Sum256([]byte(s.Fields)),
+		variant:   sha256.Sum256([]byte(dialect.ProbeVariant(s.Fields))),
+		noWarning: s.NoWarning,
+	}
+}
 
-	probes := &g.prefills
-	probes.mu.Lock()
-	defer probes.mu.Unlock()
-	if probe := probes.similar(key); probe != nil {
+// Examines reports whether the probe is that of a subject.
+func (p *Probe) Examines(subject Subject) bool { return p.key == subject.key() }
+
+// Recent returns a recent probe of what a server can continue, for a continuation. If it starts one,
+// it calls newChannel for a channel to the server. It does not block.
+func (c *Cache) Recent(subject Subject, newChannel func() upstream.Channel) *Probe {
+	return c.start(subject.key(), RecentAge, newChannel, subject.probe)
+}
+
+// Forecast is Recent for a stream that is starting, for which a probe with similar fields will do.
+func (c *Cache) Forecast(subject Subject, newChannel func() upstream.Channel) *Probe {
+	key := subject.key()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if probe := c.similar(key); probe != nil {
 		return probe
 	}
-	return probes.startLocked(key, prefillTTL, newChannel, probeWith(dest, fields))
-}
-
-func (g *Gate) probeKey(call *call, dest target, fields string) prefillKey {
-	node := dest.name(g.cfg.Node)
-	return prefillKey{
-		group:     call.Group,
-		node:      node,
-		model:     g.cfg.Cluster.Model(call.Group, node),
-		epoch:     dest.epoch,
-		fields:    sha256.Sum256([]byte(fields)),
-		variant:   sha256.Sum256([]byte(dialect.ProbeVariant(fields))),
-		noWarning: call.Resume == resume.Always,
-	}
+	return c.startLocked(key, prefillTTL, newChannel, subject.probe)
 }
 
 // probeFunc sends the requests of a probe.
 type probeFunc func(context.Context, upstream.Channel) (prefill.Support, error)
 
-func probeWith(dest target, fields string) probeFunc {
-	return func(ctx context.Context, server upstream.Channel) (prefill.Support, error) {
-		if dest.local == nil {
-			result, err := examineRemotely(ctx, server, fields)
-			if err != nil {
-				return prefill.Support{}, err
-			}
-			if result.Support != nil {
-				return *result.Support, nil
-			}
+// probe is the probeFunc of what the server can continue.
+func (s Subject) probe(ctx context.Context, server upstream.Channel) (prefill.Support, error) {
+	if s.Remote {
+		result, err := examineRemotely(ctx, server, s.Fields)
+		if err != nil {
+			return prefill.Support{}, err
 		}
-		return prefill.Probe(server.Poster(ctx), fields)
+		if result.Support != nil {
+			return *result.Support, nil
+		}
 	}
+	return prefill.Probe(server.Poster(ctx), s.Fields)
 }
 
 // examineRemotely has the gate beside a server run the probe. The result is empty if the response
@@ -181,13 +203,13 @@ func examineRemotely(ctx context.Context, server upstream.Channel, fields string
 
 // similar returns a current probe of the key's server and variant, or nil. Once that server has had
 // maxVariants probes, its first one stands for all other variants. The caller holds mu.
-func (p *prefillProbes) similar(key prefillKey) *prefillProbe {
-	if exact := p.byKey[key]; exact != nil && exact.reusable(prefillTTL) {
+func (c *Cache) similar(key prefillKey) *Probe {
+	if exact := c.byKey[key]; exact != nil && exact.reusable(prefillTTL) {
 		return exact
 	}
-	var first *prefillProbe
+	var first *Probe
 	count := 0
-	for other, probe := range p.byKey {
+	for other, probe := range c.byKey {
 		if other.withoutFields() != key.withoutFields() || !probe.reusable(prefillTTL) {
 			continue
 		}
@@ -205,15 +227,15 @@ func (p *prefillProbes) similar(key prefillKey) *prefillProbe {
 	return first
 }
 
-// checkConversion is for a server that can continue a request only after its conversion to a chat
+// CheckConversion is for a server that can continue a request only after its conversion to a chat
 // request. It returns a second probe, which checks that the conversion leaves the prompt unchanged.
 // first is the finished probe of that server. It returns nil if the request needs no conversion. It
 // does not block.
-func (p *prefillProbes) checkConversion(
-	first *prefillProbe,
+func (c *Cache) CheckConversion(
+	first *Probe,
 	newChannel func() upstream.Channel,
 	request *dialect.Request,
-) *prefillProbe {
+) *Probe {
 	support := first.support
 	contentKinds := request.Conversion(support)
 	if contentKinds == "" {
@@ -232,45 +254,45 @@ func (p *prefillProbes) checkConversion(
 		support.OtherPrompt = dialect.IsObstacle(err)
 		return support, nil
 	}
-	return p.start(key, prefillTTL, newChannel, run)
+	return c.start(key, prefillTTL, newChannel, run)
 }
 
 // start returns the probe for a key. Unless the cached one is reusable, it calls newChannel for a
 // channel to the server, and then run in the background. If it cannot start a probe, it returns one
 // that has failed.
-func (p *prefillProbes) start(
+func (c *Cache) start(
 	key prefillKey,
 	maxAge time.Duration,
 	newChannel func() upstream.Channel,
 	run probeFunc,
-) *prefillProbe {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.startLocked(key, maxAge, newChannel, run)
+) *Probe {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.startLocked(key, maxAge, newChannel, run)
 }
 
 // startLocked is start for a caller that holds mu.
-func (p *prefillProbes) startLocked(
+func (c *Cache) startLocked(
 	key prefillKey,
 	maxAge time.Duration,
 	newChannel func() upstream.Channel,
 	run probeFunc,
-) *prefillProbe {
-	cached := p.byKey[key]
+) *Probe {
+	cached := c.byKey[key]
 	if cached != nil && cached.reusable(maxAge) {
 		return cached
 	}
 
 	// A full cache keeps only the probes that are running.
-	if len(p.byKey) >= maxPrefillProbes {
-		maps.DeleteFunc(p.byKey, func(_ prefillKey, other *prefillProbe) bool { return other.finished() })
+	if len(c.byKey) >= maxPrefillProbes {
+		maps.DeleteFunc(c.byKey, func(_ prefillKey, other *Probe) bool { return other.Finished() })
 	}
 
-	probe := &prefillProbe{key: key, began: time.Now(), done: make(chan struct{})}
+	probe := &Probe{key: key, began: time.Now(), done: make(chan struct{})}
 	if cached != nil && cached.err == nil {
-		probe.previous = cached.support
+		probe.Previous = cached.support
 	}
-	if p.closed || len(p.byKey) >= maxPrefillProbes {
+	if c.closed || len(c.byKey) >= maxPrefillProbes {
 		probe.err = errors.New("the gate is stopping, or too many checks are running")
 		close(probe.done)
 		return probe
@@ -280,8 +302,8 @@ func (p *prefillProbes) startLocked(
 	ctx, cancel := context.WithCancel(context.Background())
 	server := newChannel()
 	probe.cancel = cancel
-	p.byKey[key] = probe
-	p.running.Go(func() {
+	c.byKey[key] = probe
+	c.running.Go(func() {
 		defer close(probe.done)
 		defer cancel()
 		probe.support, probe.err = run(ctx, server)
@@ -291,12 +313,12 @@ func (p *prefillProbes) startLocked(
 
 // latestByServer returns the latest successful probe of each server, except for those with
 // noWarning. Its keys have only group, node and model.
-func (p *prefillProbes) latestByServer() map[prefillKey]*prefillProbe {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	latest := map[prefillKey]*prefillProbe{}
-	for key, probe := range p.byKey {
-		if key.noWarning || !probe.finished() || probe.err != nil {
+func (c *Cache) latestByServer() map[prefillKey]*Probe {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	latest := map[prefillKey]*Probe{}
+	for key, probe := range c.byKey {
+		if key.noWarning || !probe.Finished() || probe.err != nil {
 			continue
 		}
 		server := prefillKey{group: key.group, node: key.node, model: key.model}
@@ -307,13 +329,30 @@ func (p *prefillProbes) latestByServer() map[prefillKey]*prefillProbe {
 	return latest
 }
 
-// close cancels the running probes and waits for them. Later probes fail at once.
-func (p *prefillProbes) close() {
-	p.mu.Lock()
-	p.closed = true
-	for _, probe := range p.byKey {
+// Warnings names the servers that could not continue a response when they were last probed. self is
+// this gate's node.
+func (c *Cache) Warnings(self string, cluster *routing.View) (lines []string) {
+	for server, probe := range c.latestByServer() {
+		// A probe says nothing about a server that has loaded another model since.
+		if !probe.support.Text && server.model == cluster.Model(server.group, server.node) {
+			lines = append(lines, fmt.Sprintf(
+				"gate %s: streams of group %s on %s need --gate-resume always to survive a failover: %s",
+				self, server.group, server.node, probe.support))
+		}
+	}
+	return lines
+}
+
+// Wait waits for the running probes.
+func (c *Cache) Wait() { c.running.Wait() }
+
+// Close cancels the running probes and waits for them. Later probes fail at once.
+func (c *Cache) Close() {
+	c.mu.Lock()
+	c.closed = true
+	for _, probe := range c.byKey {
 		probe.cancel()
 	}
-	p.mu.Unlock()
-	p.running.Wait()
+	c.mu.Unlock()
+	c.Wait()
 }
