@@ -36,6 +36,7 @@ func (c *checkedSink) token(i int, text string) error {
 }
 
 func TestAnswer_DurableBeforeSent(t *testing.T) {
+	t.Parallel()
 	const n = 3 * maxAhead
 	held := newHeldStore(0)
 	s := start(t, Config{Store: held})
@@ -73,6 +74,7 @@ func TestAnswer_DurableBeforeSent(t *testing.T) {
 }
 
 func TestAnswer_LeasePassesBeforeSent(t *testing.T) {
+	t.Parallel()
 	c, held := &clock.Fake{}, newHeldStore(0)
 	s := start(t, Config{Store: held, Clock: c})
 	s.promote(5, time.Hour)
@@ -106,6 +108,7 @@ func TestAnswer_LeasePassesBeforeSent(t *testing.T) {
 }
 
 func TestPrepare_ClientAhead(t *testing.T) {
+	t.Parallel()
 	store := NewMemoryStore()
 	s := start(t, Config{Store: store})
 	s.promote(5, 0)

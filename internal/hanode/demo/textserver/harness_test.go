@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
+	"net"
 	"net/http"
 	"strings"
 	"sync"
@@ -18,6 +19,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -30,6 +32,11 @@ type testServer struct {
 	web  *http.Client
 	// stop ends it gracefully and waits.
 	stop func()
+}
+
+// dial uses the in-memory network in a test on fake time.
+func dial(ctx context.Context, _, address string) (net.Conn, error) {
+	return sockets.Dial(ctx, &net.Dialer{}, address)
 }
 
 // start runs a server; it is trained when start returns.
@@ -46,7 +53,11 @@ func start(t *testing.T, cfg Config) *testServer {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- srv.Run(ctx) }()
-	conn, err := grpc.NewClient(srv.GRPCAddr(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	conn, err := grpc.NewClient(
+		srv.GRPCAddr(),
+		grpc.WithTransportCredentials(insecure.NewCredentials()),
+		sockets.GRPCDialer(),
+	)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -54,7 +65,7 @@ func start(t *testing.T, cfg Config) *testServer {
 		Server: srv,
 		t:      t,
 		node:   pb.NewInstanceServiceClient(conn),
-		web:    &http.Client{Transport: &http.Transport{}},
+		web:    &http.Client{Transport: &http.Transport{DialContext: dial}},
 	}
 	s.stop = sync.OnceFunc(func() {
 		cancel()

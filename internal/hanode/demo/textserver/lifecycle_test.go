@@ -13,6 +13,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -43,6 +44,7 @@ const long = 1000
 func slow() Config { return Config{TokenDelay: 20 * time.Millisecond} }
 
 func TestLease_StopsByItself(t *testing.T) {
+	t.Parallel()
 	c := &clock.Fake{}
 	cfg := slow()
 	cfg.Clock = c
@@ -64,9 +66,11 @@ func TestLease_StopsByItself(t *testing.T) {
 }
 
 func TestDemote(t *testing.T) {
+	t.Parallel()
 	ctx := context.Background()
 	tokens := want(t, long)
 	t.Run("abort", func(t *testing.T) {
+		t.Parallel()
 		s := start(t, slow())
 		s.promote(5, 0)
 		st := s.stream(long, HeaderSession, "s")
@@ -88,6 +92,7 @@ func TestDemote(t *testing.T) {
 		s.promote(6, 0)
 	})
 	t.Run("drain", func(t *testing.T) {
+		t.Parallel()
 		held := newHeldStore(3)
 		s := start(t, Config{Store: held})
 		s.promote(5, 0)
@@ -118,6 +123,7 @@ func TestDemote(t *testing.T) {
 		}
 	})
 	t.Run("drain past its deadline", func(t *testing.T) {
+		t.Parallel()
 		s := start(t, slow())
 		s.promote(5, 0)
 		st := s.stream(long, HeaderSession, "s")
@@ -129,6 +135,7 @@ func TestDemote(t *testing.T) {
 		st.cut(tokens, 3, "not_primary")
 	})
 	t.Run("a client that does not read", func(t *testing.T) {
+		t.Parallel()
 		s := start(t, Config{})
 		s.promote(5, 0)
 		for i := range 2 { // fills the buffers of their connections, or ends
@@ -141,6 +148,7 @@ func TestDemote(t *testing.T) {
 }
 
 func TestDrain(t *testing.T) {
+	t.Parallel()
 	tokens := want(t, long)
 	held := newHeldStore(3)
 	s := start(t, Config{Store: held})
@@ -192,6 +200,7 @@ func TestRun_Drains(t *testing.T) {
 	t.Parallel()
 	tokens := want(t, long)
 	t.Run("to the end", func(t *testing.T) {
+		t.Parallel()
 		cfg := slow()
 		cfg.Drain = time.Minute
 		s := start(t, cfg)
@@ -208,6 +217,7 @@ func TestRun_Drains(t *testing.T) {
 		<-ended
 	})
 	t.Run("and cuts", func(t *testing.T) {
+		t.Parallel()
 		s := start(t, slow())
 		s.promote(5, 0)
 		st := s.stream(long, HeaderSession, "s")
@@ -221,6 +231,7 @@ func TestRun_Drains(t *testing.T) {
 		<-ended
 	})
 	t.Run("while hung", func(t *testing.T) {
+		t.Parallel()
 		s := start(t, slow())
 		s.promote(5, 0)
 		st := s.stream(long, HeaderSession, "s")
@@ -233,6 +244,10 @@ func TestRun_Drains(t *testing.T) {
 // TestInstance drives the server through the adapter that a node uses.
 func TestInstance(t *testing.T) {
 	t.Parallel()
+	synctest.Test(t, testInstance)
+}
+
+func testInstance(t *testing.T) { //nolint:thelper // the body of a test
 	s := start(t, slow())
 	tokens := want(t, long)
 	in, err := adapter.Open(adapter.Config{
@@ -336,6 +351,7 @@ func TestInstance(t *testing.T) {
 }
 
 func TestInstance_BadOrders(t *testing.T) {
+	t.Parallel()
 	s := start(t, Config{})
 	_, err := s.node.Promote(context.Background(), &pb.PromoteRequest{})
 	if status.Code(err) != codes.InvalidArgument {
@@ -407,6 +423,7 @@ func TestParse(t *testing.T) {
 // this process was stopped or the network held it, begins no lease. Its sender may be
 // gone, and another instance the primary.
 func TestServer_LatePromote(t *testing.T) {
+	t.Parallel()
 	c := &clock.Fake{}
 	c.Advance(time.Hour)
 	s := start(t, Config{Clock: c})

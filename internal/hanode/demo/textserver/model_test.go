@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
+	"flag"
 	"slices"
 	"strings"
 	"sync"
@@ -14,9 +15,17 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/testutil/memnet"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+// TestMain lets several tests run at once, since they mostly wait.
+func TestMain(m *testing.M) {
+	if err := flag.Set("test.parallel", "8"); err != nil {
+		panic(err)
+	}
+	memnet.Install()
+	goleak.VerifyTestMain(m)
+}
 
 var trained = sync.OnceValues(Train)
 

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/base/sockets"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/server"
 )
@@ -72,11 +73,11 @@ func Open(cfg Config) (*Server, error) {
 		s.store = NewMemoryStore()
 	}
 	var err error
-	s.httpLis, err = net.Listen("tcp", cfg.HTTP)
+	s.httpLis, err = sockets.Listen(cfg.HTTP)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("listen for clients: %w", err), s.Close())
 	}
-	s.grpcLis, err = net.Listen("tcp", cfg.GRPC)
+	s.grpcLis, err = sockets.Listen(cfg.GRPC)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("listen for the node: %w", err), s.Close())
 	}

@@ -16,6 +16,7 @@ import (
 )
 
 func TestChat_StreamAndWhole(t *testing.T) {
+	t.Parallel()
 	s := start(t, Config{})
 	s.promote(5, 0)
 	const n = 40
@@ -55,6 +56,7 @@ func TestChat_StreamAndWhole(t *testing.T) {
 }
 
 func TestChat_Resume(t *testing.T) {
+	t.Parallel()
 	store := NewMemoryStore()
 	held := newHeldStore(30)
 	held.MemoryStore = store
@@ -118,6 +120,7 @@ func TestChat_Reconnect(t *testing.T) {
 }
 
 func TestChat_Refused(t *testing.T) {
+	t.Parallel()
 	s := start(t, Config{})
 	wantRefused(t, s.post("/v1/chat/completions", body(3, true)), 503, "not_primary")
 	s.promote(5, 0)
@@ -168,6 +171,7 @@ func TestChat_Refused(t *testing.T) {
 }
 
 func TestHealthAndModels(t *testing.T) {
+	t.Parallel()
 	s := start(t, Config{})
 	get := func(path string) string {
 		t.Helper()

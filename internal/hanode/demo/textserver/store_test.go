@@ -203,6 +203,7 @@ func TestHastateStore(t *testing.T) {
 }
 
 func TestHastateStore_AckedBelow(t *testing.T) {
+	t.Parallel()
 	f, addr := serveSessions(t)
 	s := openStore(t, addr)
 	ctx := context.Background()
