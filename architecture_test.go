@@ -99,3 +99,14 @@ func TestImportsPointDown(t *testing.T) {
 		}
 	}
 }
+
+// A user can copy an example's directory, with its tests, into a module of their own.
+func TestExamplesImportNothingInternal(t *testing.T) {
+	for file, dirs := range moduleImports(t) {
+		for _, dir := range dirs {
+			if strings.HasPrefix(file, "examples/") && slices.Contains(strings.Split(dir, "/"), "internal") {
+				t.Errorf("%s imports %s, which other modules cannot import", file, dir)
+			}
+		}
+	}
+}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hastate/hastate"
 	fake "github.com/hastate/hastate/examples/fakeengine/engine"
+	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
@@ -21,7 +22,9 @@ import (
 func TestFailover_OllamaWaitsForThePull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		start := func(address, model string) *fake.Engine {
-			e := fake.New(fake.Config{Dialect: "ollama", HTTP: address, Models: []string{model}})
+			e := fake.New(
+				fake.Config{Dialect: "ollama", HTTP: address, Models: []string{model}, Listen: sockets.Listen},
+			)
 			if err := e.Start(); err != nil {
 				t.Fatal(err)
 			}

@@ -19,6 +19,7 @@ import (
 
 	fake "github.com/hastate/hastate/examples/fakeengine/engine"
 	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
@@ -38,6 +39,7 @@ type engines struct {
 func (s *engines) configure(c *node.Config) {
 	e := fake.New(fake.Config{
 		Dialect: cmp.Or(s.dialect, "vllm"),
+		Listen:  sockets.Listen,
 		Slots:   cmp.Or(s.slots, 64),
 		Fault:   fake.Fault{TokensPerSecond: 50},
 	})

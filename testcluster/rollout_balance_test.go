@@ -13,6 +13,7 @@ import (
 
 	fake "github.com/hastate/hastate/examples/fakeengine/engine"
 	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/testutil/wait"
@@ -157,7 +158,7 @@ func TestElection_PrefersTheLastPrimarysModel(t *testing.T) {
 			if c.NodeID == "n2" {
 				model = "embed"
 			}
-			e := fake.New(fake.Config{Dialect: "vllm", Models: []string{model}})
+			e := fake.New(fake.Config{Dialect: "vllm", Models: []string{model}, Listen: sockets.Listen})
 			if err := e.Start(); err != nil {
 				t.Fatal(err)
 			}

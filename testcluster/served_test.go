@@ -13,6 +13,7 @@ import (
 
 	"github.com/hastate/hastate"
 	fake "github.com/hastate/hastate/examples/fakeengine/engine"
+	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/node"
 )
@@ -23,7 +24,7 @@ type oneAtATime map[string]*fake.Engine
 func (s oneAtATime) configure(tb testing.TB, c *node.Config) {
 	tb.Helper()
 	const model = "fake-1b:latest"
-	e := fake.New(fake.Config{Dialect: "ollama", Slots: 1, Models: []string{model}})
+	e := fake.New(fake.Config{Dialect: "ollama", Slots: 1, Models: []string{model}, Listen: sockets.Listen})
 	if err := e.Start(); err != nil {
 		tb.Fatal(err)
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/hastate/hastate"
 	fake "github.com/hastate/hastate/examples/fakeengine/engine"
+	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
@@ -23,7 +24,7 @@ import (
 // attachDefault attaches a fake model server that runs with its default settings.
 func attachDefault(t *testing.T, c *node.Config, kind string, fence adapter.Fence, gate bool) {
 	t.Helper()
-	e := fake.New(fake.Config{Dialect: kind})
+	e := fake.New(fake.Config{Dialect: kind, Listen: sockets.Listen})
 	if err := e.Start(); err != nil {
 		t.Fatal(err)
 	}

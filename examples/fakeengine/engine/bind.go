@@ -10,28 +10,33 @@ import (
 	"sync"
 
 	"golang.org/x/sys/unix"
-
-	"github.com/hastate/hastate/internal/base/sockets"
 )
 
 // port is an address that is taken. Until listen, connections are refused: several model
 // servers take their port first and listen only when the model is in memory.
 type port struct {
 	address string
-	mu      sync.Mutex // guards file
-	// file is nil after listen or close.
+	mu      sync.Mutex // guards file and given
+	// file is the bound socket. It is nil after listen or close.
 	file *os.File
+	// given is from Config.Listen, in place of file.
+	given net.Listener
 }
 
-// bind takes an address.
-func bind(address string) (*port, error) {
-	if sockets.Substituted() { // that network does not hand out a port twice
-		l, err := sockets.Listen(address)
-		if err != nil {
-			return nil, err
-		}
-		return &port{address: l.Addr().String()}, l.Close()
+// take takes an address, with Config.Listen if there is one.
+func (e *Engine) take(address string) (*port, error) {
+	if e.cfg.Listen == nil {
+		return bind(address)
 	}
+	lis, err := e.cfg.Listen(address)
+	if err != nil {
+		return nil, fmt.Errorf("take %s: %w", address, err)
+	}
+	return &port{address: lis.Addr().String(), given: lis}, nil
+}
+
+// bind takes an address from the kernel.
+func bind(address string) (*port, error) {
 	tcp, err := net.ResolveTCPAddr("tcp", address)
 	if err != nil {
 		return nil, fmt.Errorf("take %s: %w", address, err)
@@ -75,11 +80,12 @@ func familyOf(tcp *net.TCPAddr) (int, unix.Sockaddr) {
 
 // listen begins to take connections.
 func (p *port) listen() (net.Listener, error) {
-	if sockets.Substituted() {
-		return sockets.Listen(p.address)
-	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if lis := p.given; lis != nil {
+		p.given = nil
+		return lis, nil
+	}
 	if p.file == nil {
 		return nil, net.ErrClosed
 	}
@@ -101,6 +107,10 @@ func (p *port) listen() (net.Listener, error) {
 func (p *port) close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if p.given != nil {
+		_ = p.given.Close()
+		p.given = nil
+	}
 	if p.file != nil {
 		_ = p.file.Close() // nothing was written
 		p.file = nil

@@ -47,6 +47,9 @@ type Config struct {
 	// HTTP is the address of the API, Metrics and Management of the ports that some servers have
 	// besides, Control of the one that no real server has. Empty: a free port on loopback.
 	HTTP, Metrics, Management, Control string
+	// Listen opens each of those ports in place of the kernel, for example on an in-memory network.
+	// A port then queues the connections that the real server refuses while it loads. Nil: TCP.
+	Listen func(address string) (net.Listener, error)
 	// Models are those that the server knows. The first is loaded at the start. Empty:
 	// DefaultModel.
 	Models []string

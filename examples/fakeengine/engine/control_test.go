@@ -6,6 +6,7 @@ import (
 	"errors"
 	"flag"
 	"io"
+	"net"
 	"net/http"
 	"reflect"
 	"slices"
@@ -15,6 +16,7 @@ import (
 )
 
 func TestLatencyAndPace(t *testing.T) {
+	t.Parallel()
 	const late, rate, n = 50 * time.Millisecond, 100, 20
 	e := start(t, Config{Dialect: "vllm", Fault: Fault{Latency: Duration(late), TokensPerSecond: rate}})
 	begin := time.Now()
@@ -32,6 +34,7 @@ func TestLatencyAndPace(t *testing.T) {
 }
 
 func TestControl(t *testing.T) {
+	t.Parallel()
 	e := start(t, Config{Dialect: "tgi"})
 	url := e.ControlURL() + "/fault"
 	want(t, http.MethodPost, url, object{"latency": "1ms", "digest": "x"}, http.StatusOK, `"latency":"1ms"`)
@@ -99,4 +102,29 @@ func TestFaults_Known(t *testing.T) {
 		`fault \"hangs\" is not known: use latency, `)
 	want(t, http.MethodPost, url, []string{"hang"}, http.StatusBadRequest, "is not a JSON object")
 	want(t, http.MethodGet, url, nil, http.StatusOK, `"saturated":false`)
+}
+
+func TestListen(t *testing.T) {
+	t.Parallel()
+	var given []net.Listener
+	e := begin(t, Config{
+		Dialect: "vllm",
+		HTTP:    "model.invalid:8000",
+		Fault:   Fault{Hang: HangEngine}, // it never loads, so it never serves its API
+		Listen: func(string) (net.Listener, error) {
+			lis, err := net.Listen("tcp", anyPort)
+			given = append(given, lis)
+			return lis, err
+		},
+	})
+	want(t, http.MethodGet, e.ControlURL()+"/fault", nil, http.StatusOK, "engine")
+	e.Kill()
+	if len(given) != 2 {
+		t.Fatalf("%d listeners, want those of the API and of the control port", len(given))
+	}
+	for _, lis := range given {
+		if err := lis.Close(); !errors.Is(err, net.ErrClosed) {
+			t.Errorf("%v was left open", lis.Addr())
+		}
+	}
 }

@@ -11,8 +11,6 @@ import (
 	"net/http"
 	"slices"
 	"time"
-
-	"github.com/hastate/hastate/internal/base/retry"
 )
 
 // What a port is for.
@@ -80,6 +78,17 @@ func (e *Engine) hurried(d time.Duration) time.Duration {
 	return time.Duration(float64(d) / e.cfg.Hurry)
 }
 
+// pause waits for d. It returns ctx.Err(), early if ctx ends first.
+func pause(ctx context.Context, d time.Duration) error {
+	if d > 0 {
+		select {
+		case <-time.After(d):
+		case <-ctx.Done():
+		}
+	}
+	return ctx.Err()
+}
+
 // front is in front of each port of the real server: it counts the requests, delays them, and cuts
 // them when the process ends.
 func (e *Engine) front(name string, next http.Handler) http.Handler {
@@ -93,7 +102,7 @@ func (e *Engine) front(name string, next http.Handler) http.Handler {
 		aside := name == metricsPort && e.dialect.aside
 		err := e.core.until(r.Context(), func() bool { return aside || e.core.fault.Hang != HangAll })
 		if err == nil {
-			err = retry.Sleep(r.Context(), time.Duration(e.Fault().Latency))
+			err = pause(r.Context(), time.Duration(e.Fault().Latency))
 		}
 		if err == nil {
 			next.ServeHTTP(w, r)

@@ -7,8 +7,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // manner is what a test knows of a dialect.
@@ -153,11 +151,13 @@ var manners = map[string]manner{
 }
 
 func TestDialects(t *testing.T) {
+	t.Parallel()
 	if len(manners) != len(dialects) {
 		t.Fatalf("%d dialects, %d tested", len(dialects), len(manners))
 	}
 	for _, name := range Dialects() {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			m := manners[name]
 			e := start(t, Config{Dialect: name, Options: m.options})
 			want(t, http.MethodGet, e.URL()+m.health, nil, http.StatusOK, m.text)
@@ -210,8 +210,10 @@ func (m manner) answers(t *testing.T, e *Engine) {
 }
 
 func TestOpenAI_Chat(t *testing.T) {
+	t.Parallel()
 	for _, name := range []string{"vllm", "sglang", "tgi", "llamacpp", "ollama", "rayserve", "openai"} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			e := start(t, Config{Dialect: name})
 			ask := chat("hello", 30, true)
 			ask["model"] = DefaultModel
@@ -233,12 +235,14 @@ func TestOpenAI_Chat(t *testing.T) {
 // TestOpenAI_GoesOn: half an answer is gone on with, as vLLM and SGLang do when asked and llama.cpp
 // does unasked.
 func TestOpenAI_GoesOn(t *testing.T) {
+	t.Parallel()
 	whole := say(DefaultModel, Chat([]Message{{"user", "hello"}}, false), sampling{greedy: true, limit: 30})
 	for name, more := range map[string]object{
 		"vllm":     {"continue_final_message": true, "add_generation_prompt": false},
 		"llamacpp": {},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			e := start(t, Config{Dialect: name})
 			first := 10
 			if e.dialect.echoes {
@@ -268,6 +272,7 @@ func TestOpenAI_GoesOn(t *testing.T) {
 
 // TestLoading: who refuses connections while the model loads, and what the others say.
 func TestLoading(t *testing.T) {
+	t.Parallel()
 	said := map[string]struct {
 		path   string
 		status int
@@ -285,6 +290,7 @@ func TestLoading(t *testing.T) {
 	}
 	for name, says := range said {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			e := begin(t, Config{Dialect: name, Fault: Fault{LoadTime: Duration(time.Hour)}})
 			if says.status == 0 {
 				r, err := call(t.Context(), http.MethodGet, e.URL()+says.path, nil)
@@ -293,7 +299,7 @@ func TestLoading(t *testing.T) {
 				}
 				return
 			}
-			wait.Until(t, patience, func() error { // the port is opened a moment after Start
+			eventually(t, func() error { // the port is opened a moment after Start
 				_, err := call(t.Context(), http.MethodGet, e.URL()+says.path, nil)
 				return err
 			})

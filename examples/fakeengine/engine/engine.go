@@ -84,7 +84,7 @@ func (e *Engine) Start() error {
 		if name != controlPort && e.dialect.ports[name] == nil {
 			continue
 		}
-		p, err := bind(address)
+		p, err := e.take(address)
 		if err != nil {
 			e.release()
 			return fmt.Errorf("fake engine: %s port: %w", name, err)

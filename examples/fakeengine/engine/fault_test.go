@@ -13,8 +13,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // background sends a request whose answer the test does not wait for, until the test ends.
@@ -35,7 +33,7 @@ func background(t *testing.T, e *Engine, path string, body any) {
 // begun waits until the engine has so many requests.
 func begun(t *testing.T, e *Engine, n int) {
 	t.Helper()
-	wait.Until(t, patience, func() error {
+	eventually(t, func() error {
 		if got := e.Requests(); got.Running < n {
 			return fmt.Errorf("%+v", got)
 		}
@@ -48,6 +46,7 @@ func TestHangEngine(t *testing.T) {
 	t.Parallel()
 	for _, name := range Dialects() {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			m := manners[name]
 			cfg := Config{Dialect: name, Options: m.options}
 			if name == "ollama" {
@@ -77,6 +76,7 @@ func TestHangEngine(t *testing.T) {
 
 // TestHangEngine_VLLMGauges: requests that come while the engine hangs are in none of its gauges.
 func TestHangEngine_VLLMGauges(t *testing.T) {
+	t.Parallel()
 	e := start(t, Config{Dialect: "vllm"})
 	e.fault(t, func(f *Fault) { f.Hang = HangEngine })
 	background(t, e, "/v1/chat/completions", chat("hello", 3, false))
@@ -87,6 +87,7 @@ func TestHangEngine_VLLMGauges(t *testing.T) {
 }
 
 func TestHangAll(t *testing.T) {
+	t.Parallel()
 	e := start(t, Config{Dialect: "vllm"})
 	want(t, http.MethodPost, e.ControlURL()+"/fault", object{"hang": "all"}, http.StatusOK, `"hang":"all"`)
 	silent(t, http.MethodGet, e.URL()+"/health", nil)
@@ -97,6 +98,7 @@ func TestHangAll(t *testing.T) {
 
 // The counters of Ray Serve are those of another process.
 func TestHangAll_CountersAside(t *testing.T) {
+	t.Parallel()
 	e := start(t, Config{Dialect: "rayserve"})
 	e.fault(t, func(f *Fault) { f.Hang = HangAll })
 	silent(t, http.MethodGet, e.URL()+"/-/healthz", nil)
@@ -126,6 +128,7 @@ func cutStream(t *testing.T, e *Engine, stop func()) {
 }
 
 func TestCrash(t *testing.T) {
+	t.Parallel()
 	e := start(t, Config{Dialect: "openai"})
 	cutStream(t, e, func() {
 		// The answer may be cut too.
@@ -142,6 +145,7 @@ func TestCrash(t *testing.T) {
 
 // TestCut: a handler that returns because the process ends must not end its answer in good order.
 func TestCut(t *testing.T) {
+	t.Parallel()
 	e := start(t, Config{Dialect: "openai"})
 	ctx, cancel := context.WithCancel(t.Context())
 	h := e.front(apiPort, http.HandlerFunc(func(http.ResponseWriter, *http.Request) { cancel() }))
@@ -158,6 +162,7 @@ func TestStop(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"vllm", "ollama"} {
 		t.Run(name+" cuts", func(t *testing.T) {
+			t.Parallel()
 			e := start(t, Config{Dialect: name, Grace: map[string]time.Duration{"vllm": -1}[name]})
 			cutStream(t, e, func() { must(t, e.Stop(t.Context())) })
 		})
@@ -169,6 +174,7 @@ func TestStop(t *testing.T) {
 		"openai":   "/v1/models",
 	} {
 		t.Run(name+" waits", func(t *testing.T) {
+			t.Parallel()
 			e := start(t, Config{Dialect: name, Fault: Fault{TokensPerSecond: 100}})
 			stopped := make(chan error, 1)
 			resp, err := open(t.Context(), http.MethodPost, e.URL()+"/v1/chat/completions", chat("hello", 50, true))
@@ -189,6 +195,7 @@ func TestStop(t *testing.T) {
 
 // TestLlama_Stop: a stream that is under way stands still, and the process waits for its client.
 func TestLlama_Stop(t *testing.T) {
+	t.Parallel()
 	e := start(t, Config{Dialect: "llamacpp", Fault: Fault{TokensPerSecond: 200}})
 	ctx, leave := context.WithCancel(t.Context())
 	defer leave()
@@ -197,7 +204,7 @@ func TestLlama_Stop(t *testing.T) {
 	defer func() { _ = resp.Body.Close() }()
 	stopped := make(chan error, 1)
 	go func() { stopped <- e.Stop(context.WithoutCancel(t.Context())) }()
-	wait.Until(t, patience, func() error {
+	eventually(t, func() error {
 		if resp, err := open(t.Context(), http.MethodGet, e.URL()+"/health", nil); err == nil {
 			return errors.Join(errors.New("it answers"), resp.Body.Close())
 		}
@@ -221,6 +228,7 @@ func TestLlama_Stop(t *testing.T) {
 
 // TestLlama_Sleep: to look at its work wakes it.
 func TestLlama_Sleep(t *testing.T) {
+	t.Parallel()
 	e := start(t, Config{Dialect: "llamacpp", Options: []string{"metrics"}})
 	for _, path := range []string{"/metrics", "/slots"} {
 		e.fault(t, func(f *Fault) { f.Sleep = true })
@@ -232,6 +240,7 @@ func TestLlama_Sleep(t *testing.T) {
 }
 
 func TestSleep_VLLM(t *testing.T) {
+	t.Parallel()
 	e := start(t, Config{Dialect: "vllm"})
 	want(t, http.MethodPost, e.URL()+"/sleep", nil, http.StatusNotFound, "Not Found")
 
@@ -259,6 +268,7 @@ func TestSleep_VLLM(t *testing.T) {
 }
 
 func TestSleep_SGLang(t *testing.T) {
+	t.Parallel()
 	for _, saver := range []bool{false, true} {
 		options := []string{}
 		if saver {
@@ -277,6 +287,7 @@ func TestSleep_SGLang(t *testing.T) {
 
 // TestLongPrefill: the counters stand still with a request at work, and SGLang says that it is ill.
 func TestLongPrefill(t *testing.T) {
+	t.Parallel()
 	slow := Fault{PrefillPerToken: Duration(time.Hour)}
 	e := start(t, Config{Dialect: "vllm", Fault: slow})
 	background(t, e, "/v1/chat/completions", chat("hello", 3, false))
@@ -298,7 +309,7 @@ func TestLongPrefill(t *testing.T) {
 // TestSGLang_GaugesAreOld: num_running_reqs says for a while that something runs.
 func TestSGLang_GaugesAreOld(t *testing.T) {
 	t.Parallel()
-	e := start(t, Config{Dialect: "sglang", Options: []string{"enable-metrics"}, Hurry: 30 / 2.0})
+	e := start(t, Config{Dialect: "sglang", Options: []string{"enable-metrics"}, Hurry: 1})
 	want(
 		t,
 		http.MethodPost,
@@ -310,12 +321,12 @@ func TestSGLang_GaugesAreOld(t *testing.T) {
 	if n := metric(t, e, "sglang:num_running_reqs"); n != 1 {
 		t.Errorf("%v run", n)
 	}
-	wait.Until(t, patience, func() error {
-		if n := metric(t, e, "sglang:num_running_reqs"); n != 0 {
-			return fmt.Errorf("%v run", n)
-		}
-		return nil
-	})
+
+	// The idle time passes.
+	e.core.locked(func() { e.core.ended = e.core.ended.Add(-sglangIdle) })
+	if n := metric(t, e, "sglang:num_running_reqs"); n != 0 {
+		t.Errorf("%v run after the idle time", n)
+	}
 }
 
 // TestSaturated: the engine works and new requests wait, or are refused as the server does it.
@@ -331,6 +342,7 @@ func TestSaturated(t *testing.T) {
 	}
 	for _, name := range Dialects() {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			m := manners[name]
 			e := start(t, Config{Dialect: name, Options: m.options})
 			e.fault(t, func(f *Fault) { f.Saturated = true })
@@ -350,6 +362,7 @@ func TestSaturated(t *testing.T) {
 }
 
 func TestLoadFails(t *testing.T) {
+	t.Parallel()
 	e := begin(t, Config{Dialect: "vllm", Fault: Fault{LoadFails: true}})
 	<-e.Done()
 	if !errors.Is(e.Err(), ErrNoModel) {
@@ -375,6 +388,7 @@ func TestLoadFails(t *testing.T) {
 // TestOllama_Load: models come and go with requests, and a runner that has died is replaced by the
 // next one.
 func TestOllama_Load(t *testing.T) {
+	t.Parallel()
 	e := start(t, Config{Dialect: "ollama", Models: []string{"a", "b"}, Fault: Fault{Digest: "sha256:wrong"}})
 	generate := e.URL() + "/api/generate"
 	want(t, http.MethodPost, generate, object{"model": "b"}, http.StatusOK, `"done_reason":"load"`)
@@ -412,6 +426,7 @@ func expires(t *testing.T, e *Engine) string {
 
 // TestOllama_Loading: a model that is on its way is listed, and since 0.32.4 the list waits for it.
 func TestOllama_Loading(t *testing.T) {
+	t.Parallel()
 	slow := Config{Dialect: "ollama", Fault: Fault{LoadTime: Duration(time.Hour)}}
 	e := begin(t, slow)
 	<-e.Loaded()
@@ -424,7 +439,7 @@ func TestOllama_Loading(t *testing.T) {
 	e = begin(t, slow)
 	<-e.Loaded()
 	silent(t, http.MethodPost, e.URL()+"/api/generate", load)
-	wait.Until(t, patience, func() error { // who has asked for it is gone
+	eventually(t, func() error { // who has asked for it is gone
 		r, err := call(t.Context(), http.MethodGet, e.URL()+"/api/ps", nil)
 		if err != nil || r.body != "{\"models\":[]}\n" {
 			return fmt.Errorf("%q, %w", r.body, err)
@@ -442,6 +457,7 @@ func TestOllama_Loading(t *testing.T) {
 
 // TestOllama_LoadFails: a release says so, another one says nothing.
 func TestOllama_LoadFails(t *testing.T) {
+	t.Parallel()
 	load := object{"model": DefaultModel}
 	e := begin(t, Config{Dialect: "ollama", Fault: Fault{LoadFails: true}})
 	<-e.Loaded()
@@ -490,6 +506,7 @@ func TestOllama_Hang(t *testing.T) {
 }
 
 func TestTorchServe_Models(t *testing.T) {
+	t.Parallel()
 	e := start(t, Config{Dialect: "torchserve", Models: []string{"a", "b"}, Options: []string{"enable-model-api"}})
 	want(t, http.MethodPost, e.ManagementURL()+"/models?url=b.mar&synchronous=true", nil, http.StatusOK, "registered")
 	want(t, http.MethodGet, e.ManagementURL()+"/models/b/all", nil, http.StatusOK, `"READY"`)
@@ -500,6 +517,7 @@ func TestTorchServe_Models(t *testing.T) {
 }
 
 func TestSGLang_Update(t *testing.T) {
+	t.Parallel()
 	e := start(t, Config{Dialect: "sglang", Models: []string{"a", "b"}})
 	want(t, http.MethodPost, e.URL()+"/update_weights_from_disk", object{"model_path": "b"}, http.StatusOK, "true")
 	want(t, http.MethodGet, e.URL()+"/get_model_info", nil, http.StatusOK, Digest("b"))
@@ -509,8 +527,10 @@ func TestSGLang_Update(t *testing.T) {
 
 // TestBroken: the canary fails and the health does not.
 func TestBroken(t *testing.T) {
+	t.Parallel()
 	for _, name := range Dialects() {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			m := manners[name]
 			e := start(t, Config{Dialect: name, Fault: Fault{Broken: DefaultModel}})
 			want(t, http.MethodGet, e.URL()+m.health, nil, http.StatusOK, m.text)
@@ -526,6 +546,7 @@ func TestBroken(t *testing.T) {
 }
 
 func TestDead(t *testing.T) {
+	t.Parallel()
 	e := start(t, Config{Dialect: "vllm"})
 	e.fault(t, func(f *Fault) { f.Dead = true })
 	want(t, http.MethodGet, e.URL()+"/health", nil, http.StatusServiceUnavailable, "")
@@ -537,6 +558,7 @@ func TestDead(t *testing.T) {
 }
 
 func TestMetricsPages(t *testing.T) {
+	t.Parallel()
 	e := start(t, Config{Dialect: "vllm"})
 	e.fault(t, func(f *Fault) { f.Metrics = MetricsMissing })
 	want(t, http.MethodGet, e.MetricsURL(), nil, http.StatusNotFound, "")

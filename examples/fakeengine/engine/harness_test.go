@@ -19,13 +19,11 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
-
-	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // TestMain lets several tests run at once, since they mostly wait.
 func TestMain(m *testing.M) {
-	if err := flag.Set("test.parallel", "4"); err != nil {
+	if err := flag.Set("test.parallel", "16"); err != nil {
 		panic(err)
 	}
 	goleak.VerifyTestMain(m)
@@ -33,6 +31,18 @@ func TestMain(m *testing.M) {
 
 // patience is how long a condition may take on a busy machine. No test passes by it.
 const patience = 30 * time.Second
+
+// eventually calls check until it returns nil.
+func eventually(t *testing.T, check func() error) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	for err := check(); err != nil; err = check() {
+		if pause(ctx, 2*time.Millisecond) != nil {
+			t.Fatalf("not within %v: %v", patience, err)
+		}
+	}
+}
 
 // start runs an engine until the end of the test. Its API answers when start returns, and its
 // model is in memory.
@@ -163,7 +173,7 @@ func metric(t *testing.T, e *Engine, name string) float64 {
 func grows(t *testing.T, e *Engine, name string, above float64) float64 {
 	t.Helper()
 	var v float64
-	wait.Until(t, patience, func() error {
+	eventually(t, func() error {
 		if v = metric(t, e, name); v <= above {
 			return fmt.Errorf("%s is %v", name, v)
 		}

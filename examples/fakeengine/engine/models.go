@@ -6,8 +6,6 @@ import (
 	"context"
 	"fmt"
 	"time"
-
-	"github.com/hastate/hastate/internal/base/retry"
 )
 
 // place is where a model is.
@@ -59,7 +57,7 @@ func (e *Engine) load(ctx context.Context, name string) error {
 	}
 	var f Fault
 	e.core.locked(func() { f = e.core.fault }) // it tells that the model is coming, which the condition cannot
-	if retry.Sleep(ctx, time.Duration(f.LoadTime)) != nil {
+	if pause(ctx, time.Duration(f.LoadTime)) != nil {
 		err = context.Cause(ctx)
 	} else {
 		err = e.core.until(ctx, func() bool { return e.core.fault.Hang == "" })

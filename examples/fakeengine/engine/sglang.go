@@ -10,8 +10,6 @@ import (
 	"net/http"
 	"strings"
 	"time"
-
-	"github.com/hastate/hastate/internal/base/retry"
 )
 
 // SGLang 1.0. TestRecordings compares this dialect with the real server.
@@ -170,7 +168,7 @@ func (e *Engine) serveHealthGenerate(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
-	if retry.Sleep(r.Context(), e.hurried(sglangTick)) == nil {
+	if pause(r.Context(), e.hurried(sglangTick)) == nil {
 		e.ill.Store(false)
 		w.WriteHeader(http.StatusOK)
 	}

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/hastate/hastate/examples/fakeengine/engine"
+	"github.com/hastate/hastate/internal/base/sockets"
 )
 
 // Halfway is a fake vLLM that hangs in the middle of an event of its first completion.
@@ -27,7 +28,7 @@ type Halfway struct {
 // NewHalfway returns a server that hangs after a number of events. With 0, it does not hang.
 func NewHalfway(t testing.TB, events int) *Halfway {
 	t.Helper()
-	e := engine.New(engine.Config{Dialect: "vllm"})
+	e := engine.New(engine.Config{Dialect: "vllm", Listen: sockets.Listen})
 	if err := e.Start(); err != nil {
 		t.Fatal(err)
 	}

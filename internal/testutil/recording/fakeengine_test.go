@@ -1,48 +1,91 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package engine
+package recording_test
 
 import (
 	"context"
 	"encoding/json"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"regexp"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
+	"time"
 
+	"go.uber.org/goleak"
+
+	"github.com/hastate/hastate/examples/fakeengine/engine"
+	"github.com/hastate/hastate/internal/base/sockets"
+	"github.com/hastate/hastate/internal/testutil/memnet"
 	"github.com/hastate/hastate/internal/testutil/recording"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
+func TestMain(m *testing.M) {
+	memnet.Install()
+	goleak.VerifyTestMain(m)
+}
+
+// statusTimeout is how long a status request waits for its response, in fake time.
+const statusTimeout = 5 * time.Second
+
+type object = map[string]any
+
+// fake is a fake engine and its dialect.
+type fake struct {
+	*engine.Engine
+	dialect string
+}
+
+func (e fake) change(t *testing.T, change func(*engine.Fault)) {
+	t.Helper()
+	f := e.Fault()
+	change(&f)
+	if err := e.SetFault(f); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func (e fake) post(t *testing.T, path, body string) {
+	t.Helper()
+	if got := exchange(t.Context(), http.MethodPost, e.URL()+path, body); got.Status != http.StatusOK {
+		t.Fatalf("POST %s: %+v", path, got)
+	}
+}
+
 // imitatedFaults has a function for each recorded fault, or nil if the engine does not imitate it.
-var imitatedFaults = map[string]func(t *testing.T, e *Engine){
-	recording.Undisturbed: func(*testing.T, *Engine) {},
-	"abort": func(t *testing.T, e *Engine) {
+var imitatedFaults = map[string]func(t *testing.T, e fake){
+	recording.Undisturbed: func(*testing.T, fake) {},
+	"abort": func(t *testing.T, e fake) {
 		t.Helper()
-		path := map[string]string{"vllm": "/abort_requests", "sglang": "/abort_request"}[e.cfg.Dialect]
-		want(t, http.MethodPost, e.URL()+path, object{"abort_all": true}, http.StatusOK, "")
+		path := map[string]string{"vllm": "/abort_requests", "sglang": "/abort_request"}[e.dialect]
+		e.post(t, path, `{"abort_all":true}`)
 	},
-	"sleep": func(t *testing.T, e *Engine) {
+	"sleep": func(t *testing.T, e fake) {
 		t.Helper()
-		want(t, http.MethodPost, e.URL()+"/sleep?level=1", nil, http.StatusOK, "")
+		e.post(t, "/sleep?level=1", "")
 	},
-	"sigterm": func(t *testing.T, e *Engine) {
+	"sigterm": func(t *testing.T, e fake) {
 		t.Helper()
 		go func() { _ = e.Stop(t.Context()) }() // it returns when the requests have ended
-		must(t, e.core.until(t.Context(), func() bool { return e.core.closing }))
+		synctest.Wait()
 	},
-	"killed": func(_ *testing.T, e *Engine) { e.Kill() },
-	"engine-killed": func(t *testing.T, e *Engine) { // SGLang exits with its scheduler
+	"killed": func(_ *testing.T, e fake) { e.Kill() },
+	"engine-killed": func(t *testing.T, e fake) {
 		t.Helper()
-		e.fault(t, func(f *Fault) { f.Dead, f.Crash = e.cfg.Dialect == "vllm", e.cfg.Dialect == "sglang" })
+		e.change(t, func(f *engine.Fault) {
+			f.Dead = e.dialect == "vllm"
+			f.Crash = e.dialect == "sglang" // it exits with its scheduler
+		})
 	},
-	"hung": func(t *testing.T, e *Engine) {
+	"hung": func(t *testing.T, e fake) {
 		t.Helper()
-		e.fault(t, func(f *Fault) { f.Hang = HangEngine })
+		e.change(t, func(f *engine.Fault) { f.Hang = engine.HangEngine })
 	},
 	"pause": nil, "retract": nil, "engine-sigterm": nil,
 }
@@ -60,25 +103,34 @@ func TestRecordings(t *testing.T) {
 			if inject != nil {
 				t.Run(name+"/"+fault, func(t *testing.T) {
 					t.Parallel()
-					compareScene(
-						t,
-						start(t, Config{Dialect: name, Options: Options(name), Hurry: 4}),
-						fault,
-						scene,
-						inject,
-					)
+					synctest.Test(t, func(t *testing.T) { compareScene(t, start(t, name), fault, scene) })
 				})
 			}
 		}
 	}
 }
 
-func compareScene(t *testing.T, e *Engine, fault string, scene recording.Scene, inject func(*testing.T, *Engine)) {
+// start returns an engine whose model is loaded, and which generates 20 tokens per second.
+func start(t *testing.T, dialect string) fake {
+	t.Helper()
+	e := engine.New(engine.Config{
+		Dialect: dialect,
+		Options: engine.Options(dialect),
+		Listen:  sockets.Listen,
+		Fault:   engine.Fault{TokensPerSecond: 20},
+	})
+	if err := e.Start(); err != nil {
+		t.Fatal(err)
+	}
+	<-e.Loaded()
+	return fake{e, dialect}
+}
+
+func compareScene(t *testing.T, e fake, fault string, scene recording.Scene) {
 	t.Helper()
 	names := []string{
 		"chat: in text", "chat: text, not streamed", "completions: in text", "completions: text, not streamed",
 	}
-	e.fault(t, func(f *Fault) { f.TokensPerSecond = 20 })
 	var clients sync.WaitGroup
 	defer clients.Wait()
 	defer e.Kill()
@@ -90,8 +142,10 @@ func compareScene(t *testing.T, e *Engine, fault string, scene recording.Scene, 
 				t.Error(err)
 				return
 			}
-			body["model"], body["max_tokens"] = DefaultModel, 2000 // so that it runs until the fault
-			got := exchange(context.WithoutCancel(t.Context()), http.MethodPost, e.URL()+recorded.Path, body)
+			body["model"] = engine.DefaultModel
+			body["max_tokens"] = 200         // ten seconds, so that it runs until the fault
+			request, _ := json.Marshal(body) // it came from JSON
+			got := exchange(context.WithoutCancel(t.Context()), http.MethodPost, e.URL()+recorded.Path, string(request))
 			got.Body = strings.Replace(got.Body, `"finish_reason":"length"`, `"finish_reason":"stop"`, 1)
 			if ending(got) != ending(recorded) {
 				t.Errorf("%s ends in %s, but the real server's in %s", name, ending(got), ending(recorded))
@@ -99,15 +153,13 @@ func compareScene(t *testing.T, e *Engine, fault string, scene recording.Scene, 
 			compareNames(t, name, got, recorded)
 		})
 	}
-	wait.Until(t, patience, func() error {
-		if running := e.core.tally(); running.Running < len(names) || running.Generated < 2*running.Prefills {
-			return fmt.Errorf("the engine has %+v", running)
-		}
-		return nil
-	})
+	wait.Elapse(time.Second)
 	compareStatus(t, e, "before", scene.Before)
-	inject(t, e)
-	e.core.locked(func() { e.core.fault.TokensPerSecond = 0 })
+	if running := e.Requests().Running; running != len(names) {
+		t.Errorf("%d requests run at the fault, want %d", running, len(names))
+	}
+	imitatedFaults[fault](t, e)
+	e.change(t, func(f *engine.Fault) { f.TokensPerSecond = 0 })
 	if fault != "hung" {
 		clients.Wait()
 	}
@@ -117,18 +169,17 @@ func compareScene(t *testing.T, e *Engine, fault string, scene recording.Scene, 
 	}
 }
 
-func compareStatus(t *testing.T, e *Engine, when string, status map[string]recording.Exchange) {
+func compareStatus(t *testing.T, e fake, when string, status map[string]recording.Exchange) {
 	t.Helper()
 	for path, recorded := range status {
 		if path == "/is_paused" {
 			continue
 		}
-		if recorded.Status == 0 {
-			silent(t, http.MethodGet, e.URL()+path, nil)
-			continue
+		ctx, cancel := context.WithTimeout(t.Context(), statusTimeout)
+		got := exchange(ctx, http.MethodGet, e.URL()+path, "")
+		if recorded.Status == 0 && ctx.Err() == nil {
+			t.Errorf("%s the fault, %s ended, but the real server was silent", when, path)
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
-		got := exchange(ctx, http.MethodGet, e.URL()+path, nil)
 		cancel()
 		if got.Status != recorded.Status || path == "/is_sleeping" && strings.TrimSpace(got.Body) != recorded.Body {
 			t.Errorf("%s the fault, %s is %d %.99q, but the real server's %d %.99q",
@@ -140,8 +191,20 @@ func compareStatus(t *testing.T, e *Engine, when string, status map[string]recor
 	}
 }
 
-func exchange(ctx context.Context, method, url string, body any) recording.Exchange {
-	res, err := open(ctx, method, url, body)
+// web makes a new connection for each request.
+var web = &http.Transport{
+	DisableKeepAlives: true,
+	DialContext: func(ctx context.Context, _, address string) (net.Conn, error) {
+		return sockets.Dial(ctx, &net.Dialer{}, address)
+	},
+}
+
+func exchange(ctx context.Context, method, url, body string) recording.Exchange {
+	req, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader(body))
+	if err != nil {
+		panic(err)
+	}
+	res, err := web.RoundTrip(req)
 	if err != nil {
 		return recording.Exchange{Broken: true}
 	}
