@@ -165,7 +165,6 @@ func (p *player) gateSees(now time.Time, e traceLine) evidence.Work {
 }
 
 func (p *player) tick(now time.Time, e traceLine) {
-	const took = 20 * time.Millisecond
 	p.Pass(now)
 	p.Probe(now, e.answer())
 	p.Work(now, p.gateSees(now, e))

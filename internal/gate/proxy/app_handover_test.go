@@ -150,7 +150,7 @@ func TestAppTable_ARenewedPassKeepsTheConnections(t *testing.T) {
 		var table proxy.AppTable
 		table.Peers = map[string]routing.Peer{"n1": {Address: "host:1", Pass: secret}}
 		peer := table.WithPasses("laptop", time.Now().Add(life)).Peers["n1"]
-		return upstream.PoolName(routing.Peer(peer), "n1")
+		return upstream.PoolName(peer, "n1")
 	}
 	first := connectionPool("secret", time.Hour)
 	if connectionPool("secret", 2*time.Hour) != first {

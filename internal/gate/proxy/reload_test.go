@@ -24,19 +24,18 @@ import (
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
-// addReloadable starts a node whose gate has a Reloader.
+// addReloadable starts a node whose gate can retire.
 func addReloadable(
 	w *gatetest.World,
 	id string,
 	handler http.Handler,
 	change ...func(*proxy.Config),
-) (*gatetest.Node, *proxy.Gate) {
-	n := w.Add(id, handler, append([]func(*proxy.Config){gatetest.InferenceGroup, func(c *proxy.Config) {
+) *gatetest.Node {
+	return w.Add(id, handler, append([]func(*proxy.Config){gatetest.InferenceGroup, func(c *proxy.Config) {
 		c.Candidates, c.Members = c.Cluster.Standbys, c.Cluster.Standbys
 		c.Quorum, c.Model = func() bool { return true }, func(_, _ string) string { return "v1" }
 		c.Instances[0].AwaitLease = func(context.Context, uint64) bool { return false }
 	}}, change...)...)
-	return n, n.Gate
 }
 
 func shortDrain(string) time.Duration { return 50 * time.Millisecond }
@@ -70,7 +69,7 @@ func TestQuiesce_SparesWhatCannotBeSentAgain(t *testing.T) {
 							cfg.Limits = c.limits
 						}
 					}
-					first, reloader := addReloadable(
+					first := addReloadable(
 						w,
 						"n1",
 						http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
@@ -103,7 +102,7 @@ func TestQuiesce_SparesWhatCannotBeSentAgain(t *testing.T) {
 						}
 					})
 					<-arrived
-					err := reloader.Quiesce(t.Context(), shortDrain, false)
+					err := first.Gate.Quiesce(t.Context(), shortDrain, false)
 					if (err == nil) != c.allowed {
 						t.Errorf("Quiesce returned %v", err)
 					}
@@ -143,7 +142,7 @@ func TestQuiesce_TheOnlyServerDoesNotWaitForWhatItKeeps(t *testing.T) {
 					}
 				})
 				w := gatetest.NewWorld(t)
-				n, reloader := addReloadable(w, "n1", server, func(cfg *proxy.Config) {
+				n := addReloadable(w, "n1", server, func(cfg *proxy.Config) {
 					cfg.Balance = proxy.BalanceSpill
 					cfg.Members = func(string) []string { return c.members }
 					cfg.Instances[0].Kind = c.kind
@@ -171,7 +170,7 @@ func TestQuiesce_TheOnlyServerDoesNotWaitForWhatItKeeps(t *testing.T) {
 					ctx = reload.WithServersKept(ctx)
 				}
 				began := time.Now()
-				err := reloader.Quiesce(ctx, func(string) time.Duration { return 2 * work }, false)
+				err := n.Gate.Quiesce(ctx, func(string) time.Duration { return 2 * work }, false)
 				if took := time.Since(began); err != nil || (took > time.Second) != c.waits {
 					t.Errorf("Quiesce returned %v after %v", err, took)
 				}
@@ -188,7 +187,7 @@ func TestQuiesce_ServesAgainAfterARefusal(t *testing.T) {
 			gatetest.Respond(w, r, "text/plain", "started")
 			<-r.Context().Done()
 		})
-		n, reloader := addReloadable(w, "n1", mux, gatetest.ShortHold)
+		n := addReloadable(w, "n1", mux, gatetest.ShortHold)
 		w.Serve(n, 7)
 		job, err := gatetest.Browser(t).Get("http://" + n.Address + "/job")
 		if err != nil {
@@ -196,7 +195,7 @@ func TestQuiesce_ServesAgainAfterARefusal(t *testing.T) {
 		}
 		defer job.Body.Close()
 		for _, force := range []bool{false, true} {
-			if err := reloader.Quiesce(t.Context(), shortDrain, force); (err == nil) != force {
+			if err := n.Gate.Quiesce(t.Context(), shortDrain, force); (err == nil) != force {
 				t.Errorf("force %v: Quiesce returned %v", force, err)
 			}
 			if res, _ := gatetest.Ask(t, n, "POST", "/", "x"); (res.StatusCode == http.StatusOK) == force {
@@ -212,7 +211,8 @@ func TestQuiesce_ServesAgainAfterARefusal(t *testing.T) {
 func TestRetire_AHeldRequestReachesTheServerThroughTheSuccessor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
-		old, retiring := addReloadable(w, "n1", gatetest.Tell("the old gate's server", nil))
+		old := addReloadable(w, "n1", gatetest.Tell("the old gate's server", nil))
+		retiring := old.Gate
 		w.Serve(old, 7)
 		if err := retiring.Quiesce(t.Context(), shortDrain, false); err != nil {
 			t.Fatal(err)
@@ -240,7 +240,8 @@ func TestRetire_StreamsLeaveADrainingPrimary(t *testing.T) {
 		w := gatetest.NewWorld(t)
 		primary, quiescing := addReloadable(w, "n1", gatetest.NewHalfway(t, 12))
 		standby, _ := addReloadable(w, "n2", gatetest.NewHalfway(t, 0))
-		entry, retiring := addReloadable(w, "n3", gatetest.Echo)
+		entry := addReloadable(w, "n3", gatetest.Echo)
+		retiring := entry.Gate
 		w.SetStandbys("n2")
 		w.Serve(primary, 7)
 		follow := func(p routing.Primary) {
@@ -302,7 +303,7 @@ func TestRoutingTable_SurvivesJSON(t *testing.T) {
 		cfg := n.Shared.Cluster
 		known, _ := cfg.Peer("n2")
 		got := []any{
-			routing.Peer(known), cfg.Primary("default").Node, cfg.Standbys("default"), cfg.Members("default"),
+			known, cfg.Primary("default").Node, cfg.Standbys("default"), cfg.Members("default"),
 			cfg.Model("default", "n2"), cfg.Inference("default"),
 		}
 		want := []any{peer, "n1" + proxy.SuccessorSuffix, []string{"n2"}, []string{"n2"}, "v1", true}

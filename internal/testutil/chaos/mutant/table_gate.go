@@ -80,8 +80,8 @@ var gateMutants = []Mutant{
 		Changes: []Change{
 			{
 				File: "internal/gate/proxy/reload.go",
-				Old:  `return r.gate.Shutdown(ctx)`,
-				New:  `cancel(); return r.gate.Shutdown(ctx)`,
+				Old:  `return g.Shutdown(ctx)`,
+				New:  `cancel(); return g.Shutdown(ctx)`,
 			},
 		},
 		Guarantee: "G5",
