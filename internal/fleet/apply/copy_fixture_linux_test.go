@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hastate/hastate/internal/fleet/provision"
 	"github.com/hastate/hastate/internal/fleet/seal"
@@ -45,7 +46,7 @@ func recordCopyFixture(t *testing.T, path string) {
 
 func TestCopy_OfVersion1Opens(t *testing.T) {
 	if *writeCopyFixture != "" {
-		inBubble(t, func(t *testing.T) { recordCopyFixture(t, *writeCopyFixture) })
+		synctest.Test(t, func(t *testing.T) { recordCopyFixture(t, *writeCopyFixture) })
 	}
 	data, err := os.ReadFile("testdata/copy-version1.json")
 	must(t, err)
@@ -60,7 +61,7 @@ func TestCopy_OfVersion1Opens(t *testing.T) {
 	var stored syncRecord
 	must(t, json.Unmarshal([]byte(fixture.Record), &stored))
 
-	inBubble(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		home := memdir.New(t)
 		must(t, os.WriteFile(filepath.Join(home, provision.FleetFile), []byte(fixture.FleetFile), 0o600))
 		dir, err := provision.OpenDirectory(home)

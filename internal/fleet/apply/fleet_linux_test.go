@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
@@ -65,9 +66,11 @@ func (s *site) watchAvailability() {
 }
 
 func TestRandomEdits(t *testing.T) {
+	t.Parallel()
 	for seed := range cmp.Or(*sequences, exhaustive.Pick[uint64](1, 10)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			inBubble(t, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
 				s := newSite(t)
 				for i, edit := range fleetedits.Sequence(seed, exhaustive.Sample(3, 10)) {
 					s.tryEdit(edit)
@@ -112,7 +115,8 @@ func expectText(t *testing.T, got any, want ...string) {
 }
 
 func TestVersions_FirstRolloutAndBadVersion(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		must(t, s.apply(t.Context(), chatFile("v1", "")))
 		s.watchAvailability()
@@ -131,7 +135,8 @@ func TestVersions_FirstRolloutAndBadVersion(t *testing.T) {
 }
 
 func TestVersions_FirstInstallLeavesNothingToDo(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		file := chatFile("v1", "m:v1")
 		must(t, s.apply(t.Context(), file))
@@ -143,7 +148,8 @@ func TestVersions_FirstInstallLeavesNothingToDo(t *testing.T) {
 }
 
 func TestChangesByHand_AreReportedAndUndone(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		ctx := t.Context()
 		file := chatFile("{version}", "m:v1")
@@ -176,7 +182,8 @@ func TestChangesByHand_AreReportedAndUndone(t *testing.T) {
 }
 
 func TestFirstRun_CanBeCorrected(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		file := chatFile("v1", "m:v1")
 		// Only ssh reaches the witness at this address.
@@ -211,7 +218,8 @@ func TestFirstRun_CanBeCorrected(t *testing.T) {
 }
 
 func TestPreflight_ListsAllThatIsWrong(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		s.machines["10.0.0.1"].failing = "name witness\nprogram /opt/vllm\nport 10.0.0.2 7001\n"
 		s.machines["10.0.0.1"].facts = "architecture x86_64\nfree:/run 0\n"
@@ -243,6 +251,7 @@ func TestPreflight_ListsAllThatIsWrong(t *testing.T) {
 }
 
 func TestPreflight_OnlyWarnsOfWhatMayWork(t *testing.T) {
+	t.Parallel()
 	for _, test := range []struct{ failing, facts, warning string }{
 		{failing: "name witness\n", warning: "cannot resolve witness"},
 		{failing: "port 10.0.0.2 7001\n", warning: "cannot reach port 7001"},
@@ -252,7 +261,8 @@ func TestPreflight_OnlyWarnsOfWhatMayWork(t *testing.T) {
 		{facts: "free:/var/lib 0\n", warning: "/var/lib has only 0 MiB"},
 	} {
 		t.Run(test.warning, func(t *testing.T) {
-			inBubble(t, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
 				s := newSite(t)
 				s.machines["10.0.0.1"].failing = test.failing
 				s.machines["10.0.0.1"].facts = test.facts
@@ -270,7 +280,8 @@ func TestPreflight_OnlyWarnsOfWhatMayWork(t *testing.T) {
 }
 
 func TestIdentity_WipedCloneJoins(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		file := chatFile("v1", "")
 		must(t, s.apply(t.Context(), file))
@@ -281,7 +292,8 @@ func TestIdentity_WipedCloneJoins(t *testing.T) {
 }
 
 func TestPreflight_WaitsForAName(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
 		h := &host{}
 		h.standIn = func(_ context.Context, _ string, _ []string, questions []byte, stdout io.Writer) (err error) {

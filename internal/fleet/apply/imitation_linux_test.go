@@ -22,7 +22,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/spf13/pflag"
@@ -65,18 +64,14 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// inBubble runs a test on fake time, in parallel with others that use the same addresses. A
-// goroutine cannot ask which bubble it is in, so each test gets a year of its own, which selects
-// its network.
-func inBubble(t *testing.T, test func(*testing.T)) {
+// useOwnLAN gives the bubble a network of its own, so that parallel tests can use the same
+// addresses. A goroutine cannot ask which bubble it is in, so the year selects the network. Call it
+// once, before anything else runs in the bubble.
+func useOwnLAN(t *testing.T) {
 	t.Helper()
-	t.Parallel()
 	index := <-freeLANs
-	defer func() { freeLANs <- index }()
-	synctest.Test(t, func(t *testing.T) {
-		_ = retry.Sleep(t.Context(), time.Until(time.Now().UTC().AddDate(index, 0, 0))) // fake time
-		test(t)
-	})
+	t.Cleanup(func() { freeLANs <- index })
+	_ = retry.Sleep(t.Context(), time.Until(time.Now().UTC().AddDate(index, 0, 0))) // fake time
 }
 
 // lan has an in-memory network for each host, so that all can use the same ports. The one for ""
@@ -150,6 +145,7 @@ type runningNode struct {
 
 func newSite(t *testing.T) *site {
 	t.Helper()
+	useOwnLAN(t)
 	s := &site{t: t, dir: memdir.New(t), machines: map[string]*machine{}}
 	for i := range 4 {
 		s.machines[fmt.Sprint("10.0.0.", i+1)] = &machine{

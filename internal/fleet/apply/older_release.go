@@ -27,7 +27,10 @@ func (r *Run) refuseOlderRelease() error {
 		}
 	}
 	if err := errors.Join(errs...); err != nil {
-		return Error{Cause: err, Advice: "nothing was done: for the first upgrade, use that release's hactl and package"}
+		return Error{
+			Cause:  err,
+			Advice: "nothing was done: for the first upgrade, use that release's hactl and package",
+		}
 	}
 	return nil
 }

@@ -5,6 +5,7 @@ package apply
 import (
 	"errors"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hastate/hastate/internal/fleet/provision"
 	"github.com/hastate/hastate/internal/state/feature"
@@ -12,7 +13,8 @@ import (
 )
 
 func TestOlderRelease_OnAHost(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		file := chatFile("v1", "")
 		old := s.machines["10.0.0.2"]
@@ -64,7 +66,8 @@ func TestOlderRelease_InTheCluster(t *testing.T) {
 }
 
 func TestOlderRelease_InAPackage(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		for _, name := range []string{"hastate_0.6.0_linux_amd64.deb", "hastate-0.5.0-1.x86_64.rpm"} {
 			options := s.options(chatFile("v1", ""))

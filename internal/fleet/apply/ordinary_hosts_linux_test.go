@@ -6,6 +6,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hastate/hastate/internal/fleet/provision"
 )
@@ -62,7 +63,8 @@ func TestCheckScript_Weights(t *testing.T) {
 }
 
 func TestPreflight_Weights(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		s.machines["10.0.0.2"].failing = "weights /srv/v2\n"
 		_, err := Inspect(t.Context(), s.options(chatFile("{version}", "m:v2")))
@@ -74,7 +76,8 @@ func TestPreflight_Weights(t *testing.T) {
 }
 
 func TestVirtualAddress_NamesTheFix(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		s.machines["10.0.0.1"].facts = "selinux-keepalived off\n"
 		s.machines["10.0.0.1"].failing = "free 10.0.0.100\n"
@@ -93,7 +96,8 @@ func TestVirtualAddress_NamesTheFix(t *testing.T) {
 }
 
 func TestKeepBuiltPackages(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		r := &Run{Options: newSite(t).options(chatFile("v1", ""))}
 		for _, build := range []string{"first", "second", "second"} {
 			r.Packages = []*Package{{format: ".deb", architecture: "amd64", data: []byte(build), built: true}}

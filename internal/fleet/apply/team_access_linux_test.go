@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
@@ -41,7 +42,8 @@ func signAdminWith(t *testing.T, dir, name string) {
 // After a lockout, the hosts' CA file lists the applications' certificates themselves. That must not
 // make them CAs.
 func TestCertificates_ObtainNoOther(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		file := chatFile("v1", "")
 		ann := s.newOperator("ann")

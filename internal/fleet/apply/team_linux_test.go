@@ -199,7 +199,8 @@ func copyOf(t *testing.T, dir string) string {
 const teamKeys = "keys:\n  default: [client-key]\n"
 
 func TestTeam_TakesTurnsFromFreshClones(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		first := chatFile("v1", "") + teamKeys
 		second := first + "  web: [client-key-web]\n"
@@ -252,7 +253,8 @@ func TestTeam_TakesTurnsFromFreshClones(t *testing.T) {
 }
 
 func TestFetch_LeavesTheDirectoryOfAResetFleetAlone(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		file := chatFile("v1", "")
 		ann := s.newOperator("ann")
@@ -272,7 +274,8 @@ func TestFetch_LeavesTheDirectoryOfAResetFleetAlone(t *testing.T) {
 }
 
 func TestFetch_ReplacesADirectoryThatWasNeverApplied(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		file := chatFile("v1", "")
 		ann := s.newOperator("ann")
@@ -292,7 +295,8 @@ func TestFetch_ReplacesADirectoryThatWasNeverApplied(t *testing.T) {
 }
 
 func TestFetch_SaysWhyAHostIsUnreachable(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		delete(s.machines, "10.0.0.2")
 		options, err := s.newOperator("ann").plan(chatFile("v1", ""), ToRead)
@@ -302,7 +306,8 @@ func TestFetch_SaysWhyAHostIsUnreachable(t *testing.T) {
 }
 
 func TestLockout_EndsAllThatADirectoryHas(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		file := chatFile("v1 --certs {certs}", "") + "app_gates: [10.0.0.4]\n"
 		ann := s.newOperator("ann")
@@ -359,12 +364,13 @@ func TestLockout_EndsAllThatADirectoryHas(t *testing.T) {
 }
 
 func TestRebuild_TakesOverAFleetWithoutACopy(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		file := chatFile("v1", "") + teamKeys
 		ann := s.newOperator("ann")
 		s.dir = ann.home
-		// As in release 0.6.0, the hosts get no copy. The server's slot is not that of a new fleet.
+		// The hosts get no copy. The server's slot is not that of a new fleet.
 		must(t, s.apply(t.Context(), strings.Replace(file, "chat:", "old:", 1)))
 		must(t, s.apply(t.Context(), file))
 		started := s.serverStarts()
@@ -408,7 +414,8 @@ func TestRebuild_TakesOverAFleetWithoutACopy(t *testing.T) {
 }
 
 func TestLockout_RefusesToCutOffAConnectedApplication(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		file := chatFile("v1", "")
 		ann := s.newOperator("ann")
@@ -450,7 +457,6 @@ func TestLockout_RefusesToCutOffAConnectedApplication(t *testing.T) {
 func TestSealSecret_IsNeededBesidesTheHosts(t *testing.T) {
 	t.Setenv("FLEET_SECRET", "right")
 	t.Setenv("OTHER_SECRET", "wrong")
-	// A test that sets variables cannot be parallel.
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		file := chatFile("v1", "") + "seal_secret: {env: FLEET_SECRET}\n"
@@ -463,7 +469,8 @@ func TestSealSecret_IsNeededBesidesTheHosts(t *testing.T) {
 
 func TestSealSecret_ChangesOnlyOnPurpose(t *testing.T) {
 	secret := filepath.Join(t.TempDir(), "secret")
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		use := func(value string) { must(t, os.WriteFile(secret, []byte(value), 0o600)) }
 		s := newSite(t)
 		plain := chatFile("v1", "")
@@ -495,7 +502,8 @@ func TestSealSecret_ChangesOnlyOnPurpose(t *testing.T) {
 }
 
 func TestRenewal_ReplacesEveryKindOfCertificate(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		file := chatFile("v1 --certs {certs}", "") + "app_gates: [10.0.0.4, 10.0.0.9]\ncertificate_lifetime: 4m\n"
 		ann := s.newOperator("ann")
