@@ -190,7 +190,7 @@ linters:
         linters: [thelper] # scenes of one test, not helpers
       - path: transport/
         linters: [staticcheck]
-        text: "SA1019.*(Leader|Candidate) is deprecated" # carried for older peers
+        text: "SA1019.*(Leader|Candidate) is deprecated" # hashicorp/raft still sets and reads them
 
 formatters:
   enable: [gci, gofumpt, golines]

@@ -74,7 +74,7 @@ func TestSessions_Encode(t *testing.T) {
 	}
 }
 
-// Nodes before 0.6.0 read the token of a put only from its session.
+// The log has the token of a put only in its session.
 func TestSessions_EncodeTokens(t *testing.T) {
 	put := &pb.PutRequest{Session: &pb.Session{Id: "a", Epoch: 3}, Epoch: 9}
 	for sessions, ops := range map[*Sessions][]*pb.SessionOp{

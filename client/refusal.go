@@ -10,7 +10,7 @@ import (
 )
 
 // refuses tells an error with which an endpoint may be alone: another program has its
-// address by now, the node is older, or a proxy in front of it has lost its routes for a
+// address by now, or a proxy in front of it has lost its routes for a
 // moment (gRPC makes such codes of 401, 403 and 404). Nothing was done.
 func refuses(err error) bool {
 	switch status.Code(err) {

@@ -185,19 +185,18 @@ func TestSessions_Watch_NotUTF8(t *testing.T) {
 	}
 }
 
-// TestSessions_Watch_OlderNodes: a node that does not know SharedWatch is passed over while
-// another one may; if none does, the watch ends and says so.
-func TestSessions_Watch_OlderNodes(t *testing.T) {
+// An endpoint that refuses the watch is passed over. If all do, the watch ends with the refusal.
+func TestSessions_Watch_RefusingEndpoints(t *testing.T) {
 	cluster := newFakeCluster("c1")
 	n1, n2 := startNode(t, "n1", cluster), startNode(t, "n2", cluster)
 	c := dial(t, client.Options{}, n1, n2)
 	watch := func() error {
 		return c.Sessions("g").Watch(t.Context(), "", 0, func(client.SessionChange) error { return errEnough })
 	}
-	older := bend{shared: status.Error(codes.Unimplemented, "unknown method")}
-	n1.set(older)
+	refusing := bend{shared: status.Error(codes.Unimplemented, "unknown method")}
+	n1.set(refusing)
 	if err := watch(); !errors.Is(err, errEnough) {
-		t.Fatalf("with one older node: %v", err)
+		t.Fatalf("with one that refuses: %v", err)
 	}
 	wait.Until(t, 10*time.Second, func() error {
 		if n2.called("SharedWatchEnd") == 0 {
@@ -205,12 +204,12 @@ func TestSessions_Watch_OlderNodes(t *testing.T) {
 		}
 		return nil
 	})
-	n2.set(older)
-	if err := watch(); err == nil || !strings.Contains(err.Error(), "upgrade them") {
-		t.Fatalf("with older nodes alone: %v", err)
+	n2.set(refusing)
+	if err := watch(); err == nil || !strings.Contains(err.Error(), "unknown method") {
+		t.Fatalf("when all refuse: %v", err)
 	}
 	n1.set(bend{})
 	if err := watch(); !errors.Is(err, errEnough) {
-		t.Fatalf("with one that was upgraded: %v", err)
+		t.Fatalf("when one accepts again: %v", err)
 	}
 }

@@ -9,8 +9,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/retry"
@@ -20,12 +18,8 @@ import (
 // maxEntries bounds what one message asks for: a node refuses more.
 const maxEntries = 1024
 
-var (
-	// errIdle ends a stream that no watch needs any more.
-	errIdle = errors.New("no watch is left")
-	// errAllOlder ends all watches.
-	errAllOlder = errors.New("the nodes are older than this client: upgrade them")
-)
+// errIdle ends a stream that no watch needs any more.
+var errIdle = errors.New("no watch is left")
 
 // sharedWatches are the session watches of a client. They go over one stream, at one node
 // after the other; the stream is there as long as they are.
@@ -109,9 +103,6 @@ func (s *sharedWatches) run() {
 		err := s.c.follow(s.c.ctx, "sessions", s.stream)
 		if s.c.ctx.Err() != nil {
 			return
-		}
-		if status.Code(err) == codes.Unimplemented {
-			err = errAllOlder
 		}
 		s.mu.Lock()
 		if !errors.Is(err, errIdle) { // no other node and no waiting can mend it

@@ -172,7 +172,7 @@ func LastHolder(g *pb.Group) string {
 }
 
 // ReasonStopping is the release_reason of a holder whose node was stopped in good order. It is in
-// the log of clusters: another text would make failovers of the stops of older nodes.
+// the log of clusters: another text would make failovers of the stops that are recorded there.
 const ReasonStopping = cause.NodeStoppingText
 
 // Other release_reasons that say nothing against the model server: its node was not stopped in good

@@ -16,6 +16,8 @@ import (
 	"github.com/hastate/hastate/internal/base/proc"
 	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/state/feature"
+	"github.com/hastate/hastate/internal/status/condition"
 	"github.com/hastate/hastate/internal/status/problem"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -122,24 +124,23 @@ func TestGate_WaitsForASlowFirstRequestOrARestart(t *testing.T) {
 	n := opens(t, single(t.TempDir()))
 	defer runs(t, n)()
 
-	// These are the texts of release 0.6.0, which has no codes.
-	const warmsUp = "its first request has not finished"
 	for group, c := range map[string]struct {
-		node, reason string
-		want         bool
+		node string
+		code condition.Code
+		want bool
 	}{
-		"warms-up":        {"n1", warmsUp, true},
-		"loads":           {"n1", "status 503", false},
-		"lost-host":       {"n2", warmsUp, false},
-		"restarts":        {"n1", "restarting: status 503", true},
-		"lost-in-restart": {"n2", "restarting: status 503", false},
+		"warms-up":        {"n1", condition.WarmingUp, true},
+		"loads":           {"n1", condition.None, false},
+		"lost-host":       {"n2", condition.WarmingUp, false},
+		"restarts":        {"n1", condition.Restarting, true},
+		"lost-in-restart": {"n2", condition.Restarting, false},
 	} {
 		report := &pb.ReportInstance{Instance: &pb.Instance{
 			Group:   group,
 			NodeId:  c.node,
 			Address: "127.0.0.1:1",
 			State:   pb.InstanceState_INSTANCE_STATE_LOADING,
-			Reason:  c.reason,
+			Code:    c.code.Field(),
 		}}
 		command := &pb.Command{Op: &pb.Command_ReportInstance{ReportInstance: report}}
 		var waits bool
@@ -234,11 +235,12 @@ func TestHello_NewGateIsAnswered(t *testing.T) {
 		soon int
 	}{{"a", 1}, {"a", 0}, {"b", 1}} {
 		hello := &peerpb.HelloRequest{
-			NodeId:    "n1",
-			Address:   "127.0.0.1:1",
-			ClusterId: "c1",
-			BootId:    "b",
-			Gate:      &peerpb.Gate{Address: "127.0.0.1:2", Pass: c.pass},
+			NodeId:       "n1",
+			Address:      "127.0.0.1:1",
+			ClusterId:    "c1",
+			BootId:       "b",
+			FeatureLevel: feature.Highest,
+			Gate:         &peerpb.Gate{Address: "127.0.0.1:2", Pass: c.pass},
 		}
 		if _, err := n.Hello(t.Context(), hello); err != nil {
 			t.Fatal(err)

@@ -10,7 +10,6 @@ import (
 	"github.com/hastate/hastate/internal/base/tasks"
 	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/impairment"
-	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -41,9 +40,6 @@ func (n *Node) openImpairment() {
 			}
 		},
 		Record: func(ctx context.Context, report *pb.ReportService) bool {
-			if n.machine.FeatureLevel() < feature.Level3 {
-				return false
-			}
 			_, err := n.proposer.Propose(ctx, &pb.Command{Op: &pb.Command_ReportService{ReportService: report}})
 			return err == nil
 		},

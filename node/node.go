@@ -167,7 +167,8 @@ func Open(cfg Config) (*Node, error) {
 	}
 	n.reloadWanted = make(chan struct{}, 1)
 	for _, step := range []func() error{
-		n.openData, n.openGeneration, n.bind, n.openRaft, n.openFailsafe, n.openServices, n.openProbes, n.addTasks,
+		n.openData, n.openGeneration, n.bind, n.refuseOlderMembers,
+		n.openRaft, n.openFailsafe, n.openServices, n.openProbes, n.addTasks,
 	} {
 		if err := step(); err != nil {
 			return nil, errors.Join(n.withRemedy(err), n.Close())

@@ -93,8 +93,7 @@ func inheritedMemory(process spareProcess) spare.Memory {
 	var memory spare.Memory
 	encoded, sameServer := process.SpareMemory()
 	if json.Unmarshal(encoded, &memory) != nil {
-		_, lastStart, _ := process.Restart()
-		return spare.GuessMemory(process, lastStart)
+		return spare.FirstMemory()
 	}
 	if !sameServer {
 		return memory.ForChangedServer()

@@ -85,6 +85,7 @@ func (n *Node) addTasks() error {
 		Transfer:        n.members.Transfer,
 		Logger:          n.log,
 	}.Run)
+	add(tasks.NodeOptional, "raise the feature level", n.raiseFeatureLevel)
 	add(tasks.NodeOptional, "remember the primaries' models", n.watchLastModels)
 	add(tasks.NodeOptional, "remove former instances", n.removeFormerInstances)
 	add(tasks.NodeOptional, "store audit entries", n.storeAudit)

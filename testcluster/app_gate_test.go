@@ -24,6 +24,7 @@ import (
 	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/state/feature"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -302,7 +303,7 @@ func TestAppGate_ExplainsAnOldCluster(t *testing.T) {
 		go func() { _ = old.Serve(l) }()
 		defer old.Stop()
 		err = startAppGate(t, insecure.NewCredentials(), l.Addr().String(), newAddress(t)).wait()
-		if err == nil || !strings.Contains(err.Error(), "0.3.0 or older") {
+		if err == nil || !strings.Contains(err.Error(), feature.ErrOlderPeer.Error()) {
 			t.Errorf("got %v", err)
 		}
 	})

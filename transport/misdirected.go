@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Phrases in the errors of CheckIncoming. They are part of the protocol: release 0.1.0 marks a
-// request that reached the wrong node in no other way.
+// Phrases in the errors of CheckIncoming. They are part of the protocol: nothing else marks a
+// request that reached the wrong node.
 const (
 	otherNodePhrase    = ": correct the address that "
 	otherClusterPhrase = ": nodes of two clusters must not talk to each other"

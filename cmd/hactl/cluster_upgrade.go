@@ -3,13 +3,10 @@
 package main
 
 import (
-	"errors"
 	"fmt"
 	"strings"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/observe/describe"
@@ -23,9 +20,11 @@ func (a *app) clusterCmd() *cobra.Command {
 		Long: `Raise the cluster's feature level to the highest that its nodes support. Every
 member, voter or replica, must be running and upgraded.
 
-Until then, you can roll a node back by starting its old binary. Afterward there is
-no way back: older releases cannot join the cluster or open its data directories.
-Save a snapshot first. Running the command again changes nothing.`,
+A cluster raises itself to level 4 as soon as every member supports that, so you
+normally do not need this command. It says which member is in the way.
+
+The level cannot be lowered: releases that lack it cannot join the cluster or open
+its data directories. Running the command again changes nothing.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return a.upgradeCluster(cmd, yes, dryRun) },
 	}
@@ -72,22 +71,15 @@ func (a *app) upgradeCluster(cmd *cobra.Command, yes, dryRun bool) error {
 }
 
 func (a *app) callUpgrade(cmd *cobra.Command, req *pb.UpgradeClusterRequest) (*pb.UpgradeClusterResponse, error) {
-	resp, err := call(a, cmd, client.Repeatable, client.DefaultTimeout,
+	return call(a, cmd, client.Repeatable, client.DefaultTimeout,
 		unary(pb.NewFeatureServiceClient, pb.FeatureServiceClient.UpgradeCluster, req))
-	if status.Code(err) == codes.Unimplemented {
-		return nil, adviceError{
-			errors.New("cannot upgrade the feature level: the node that answered supports only level 1"),
-			"upgrade every member first; 'hactl member list' shows their versions",
-		}
-	}
-	return resp, err
 }
 
 // featureLines shows the cluster's feature level, the level that each member supports, and whether
 // an upgrade is possible.
 func featureLines(t table, resp *pb.StatusResponse) {
 	levels := resp.GetFeatureLevels()
-	if levels.GetCluster() == 0 { // a 0.1.0 node, or one that has not joined yet
+	if levels.GetCluster() == 0 { // the node has not joined yet
 		return
 	}
 	var supported []string

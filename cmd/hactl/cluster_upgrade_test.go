@@ -74,10 +74,3 @@ func TestClusterUpgrade(t *testing.T) {
 		}
 	}
 }
-
-func TestClusterUpgrade_OldNode(t *testing.T) {
-	code, _, stderr := runHere(t, nil, "cluster", "upgrade", "--yes", "--endpoints", newFakeNode().serve(t))
-	if code != exitFailed || !strings.Contains(stderr, "supports only level 1") {
-		t.Errorf("exit code %d, %s", code, stderr)
-	}
-}

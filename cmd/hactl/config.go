@@ -119,8 +119,7 @@ func loadConfig() (config, error) {
 	return c, nil
 }
 
-// configExtension is the file's second YAML document. Release 0.5.0 ignores that, but refuses an
-// unknown key in the first.
+// configExtension is the file's second YAML document.
 type configExtension struct {
 	SSHContexts []string `yaml:"ssh_contexts"`
 }

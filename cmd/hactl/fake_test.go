@@ -18,6 +18,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/sockets"
+	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/snapshot"
 )
@@ -27,6 +28,7 @@ import (
 type fakeNode struct {
 	pb.UnimplementedClusterServiceServer
 	pb.UnimplementedGroupServiceServer
+	pb.UnimplementedAuditServiceServer
 	pb.UnimplementedModelServiceServer
 	pb.UnimplementedSessionServiceServer
 	id         string // n1, which leads, if it is empty
@@ -109,6 +111,7 @@ func (n *fakeNode) serve(tb interface {
 		tb.Fatal(err)
 	}
 	server := grpc.NewServer(opts...)
+	pb.RegisterAuditServiceServer(server, n)
 	pb.RegisterClusterServiceServer(server, n)
 	pb.RegisterGroupServiceServer(server, n)
 	pb.RegisterModelServiceServer(server, n)
@@ -211,21 +214,23 @@ func (n *fakeNode) instances() []*pb.Instance {
 }
 
 func (n *fakeNode) Status(context.Context, *pb.StatusRequest) (*pb.StatusResponse, error) {
+	silent := problem.New(problem.Other, problem.Subject{}, "n2 was not heard from for 1.5s")
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	resp := &pb.StatusResponse{
-		Header:       n.header(),
-		RaftState:    "Follower",
-		CommitIndex:  99,
-		AppliedIndex: 99,
-		Members:      n.members(),
-		Groups:       []*pb.Group{proto.CloneOf(n.group)},
-		Instances:    n.instances(),
-		Primaries:    []*pb.Primary{n.primaryOf("chat")},
-		Version:      "v0.1.0",
-		UptimeMs:     61_000,
-		Profile:      "lan",
-		Problems:     []string{"n2 was not heard from for 1.5s"},
+		Header:         n.header(),
+		RaftState:      "Follower",
+		CommitIndex:    99,
+		AppliedIndex:   99,
+		Members:        n.members(),
+		Groups:         []*pb.Group{proto.CloneOf(n.group)},
+		Instances:      n.instances(),
+		Primaries:      []*pb.Primary{n.primaryOf("chat")},
+		Version:        "v0.1.0",
+		UptimeMs:       61_000,
+		Profile:        "lan",
+		Problems:       []string{silent.String()},
+		ProblemDetails: problem.Fold([]problem.Problem{silent}, nil),
 	}
 	if !n.leaderless {
 		resp.RaftState, resp.LeaderId, resp.LeaderAddress = "Leader", "n1", "10.0.0.1:7001"
@@ -510,4 +515,8 @@ func (n *fakeNode) SetAlias(_ context.Context, req *pb.SetAliasRequest) (*pb.Set
 
 func (n *fakeNode) DeleteAlias(_ context.Context, req *pb.DeleteAliasRequest) (*pb.DeleteAliasResponse, error) {
 	return &pb.DeleteAliasResponse{Header: n.header()}, n.trouble(req.GetAlias())
+}
+
+func (n *fakeNode) ListAudit(context.Context, *pb.ListAuditRequest) (*pb.ListAuditResponse, error) {
+	return &pb.ListAuditResponse{}, nil
 }

@@ -76,10 +76,10 @@ func sameConfig(a, b config) bool {
 func FuzzOutput(f *testing.F) {
 	for _, m := range []*pb.StatusResponse{
 		{
-			Problems: []string{"a\nb\x1b[2J\u0085"},
-			LeaderId: "n1",
-			UptimeMs: 1 << 63,
-			Groups:   []*pb.Group{{Name: "g\tx", Paused: true, PauseReason: "yes: no"}},
+			ProblemDetails: []*pb.Problem{{Text: "a\nb\x1b[2J\u0085"}},
+			LeaderId:       "n1",
+			UptimeMs:       1 << 63,
+			Groups:         []*pb.Group{{Name: "g\tx", Paused: true, PauseReason: "yes: no"}},
 		},
 		{
 			Instances: []*pb.Instance{
@@ -121,8 +121,8 @@ func FuzzOutput(f *testing.F) {
 			}
 		}
 		// Seven lines of heads and between, and one for each record; one between after problems.
-		want := 8 + min(len(m.GetProblems()), 1) + len(m.GetMembers()) + len(m.GetGroups()) + len(m.GetInstances()) +
-			len(m.GetProblems())
+		problems := len(m.GetProblemDetails())
+		want := 8 + min(problems, 1) + problems + len(m.GetMembers()) + len(m.GetGroups()) + len(m.GetInstances())
 		if got := strings.Count(outputs[formatTable], "\n"); got != want {
 			t.Fatalf("%d lines, want %d:\n%s", got, want, outputs[formatTable])
 		}

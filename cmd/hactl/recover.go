@@ -157,11 +157,6 @@ func (a *app) planRecovery(cmd *cobra.Command) (plan *pb.RecoveryPlan, endpoint 
 	asking.Wait()
 	for i, e := range a.endpoints {
 		switch p := answers[i].GetPlan(); {
-		case status.Code(errs[i]) == codes.Unimplemented:
-			return nil, "", adviceError{
-				fmt.Errorf("the node at %s supports only feature level 1, which has no recovery", e),
-				"see hactl snapshot save --help",
-			}
 		case errs[i] != nil:
 			errs[i] = fmt.Errorf("%s: %w", e, hastate.FromStatus(errs[i]))
 		case plan == nil || plan.GetRefusal() == "" && p.GetRefusal() != "":

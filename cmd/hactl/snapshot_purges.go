@@ -7,8 +7,6 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
@@ -21,7 +19,7 @@ func (a *app) warnOfUndonePurges(cmd *cobra.Command, archive *pb.ArchiveHeader) 
 	for {
 		resp, err := call(a, cmd, client.Repeatable, client.DefaultTimeout,
 			unary(pb.NewAuditServiceClient, pb.AuditServiceClient.ListAudit, req))
-		if status.Code(err) == codes.Unimplemented || errors.Is(err, hastate.ErrPrecondition) {
+		if errors.Is(err, hastate.ErrPrecondition) {
 			return nil // feature level 1 has no purges
 		}
 		if err != nil {

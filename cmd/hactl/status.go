@@ -15,7 +15,6 @@ import (
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/observe/describe"
-	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -53,13 +52,12 @@ func (a *app) status(cmd *cobra.Command, check wellCheck) error {
 	return check.verdict(resp)
 }
 
-// fullStatus returns the status with the problems of all nodes, and with codes whatever their release.
+// fullStatus returns the status with the problems of all nodes.
 func (a *app) fullStatus(cmd *cobra.Command) (*pb.StatusResponse, error) {
 	resp, err := a.askStatus(cmd, &pb.StatusRequest{AskOthers: true})
 	if err != nil {
 		return nil, err
 	}
-	resp.ProblemDetails = problem.Of(resp)
 	for _, p := range a.mixedClusters(cmd.Context(), silentAfter) {
 		resp.Problems = slices.Insert(resp.Problems, 0, p.String())
 		resp.ProblemDetails = slices.Insert(resp.ProblemDetails, 0, p.Proto())
@@ -93,7 +91,7 @@ func (a *app) askStatus(cmd *cobra.Command, req *pb.StatusRequest) (*pb.StatusRe
 }
 
 func statusTable(t table, resp *pb.StatusResponse) {
-	problems := problem.Of(resp)
+	problems := resp.GetProblemDetails()
 	for _, p := range problems {
 		t.line("problem: %s%s [%s]", p.GetText(), problemAge(p.GetSinceUnixMs()), p.GetCode())
 		if t.wide {
@@ -183,7 +181,7 @@ func votersText(q *pb.Quorum) string {
 // redundancyLines shows how many failures the cluster and each group can survive.
 func redundancyLines(t table, resp *pb.StatusResponse) {
 	q := resp.GetQuorum()
-	if q == nil { // an older node
+	if q == nil {
 		return
 	}
 	t.line("")

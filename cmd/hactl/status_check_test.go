@@ -23,6 +23,7 @@ func servePaused(t *testing.T, statuses int32) (endpoint string) {
 		reply, err := handle(ctx, req)
 		if st, ok := reply.(*pb.StatusResponse); ok && req.(*pb.StatusRequest).GetAskOthers() {
 			st.Problems = nil
+			st.ProblemDetails = nil
 			st.Warnings = []string{"a warning"}
 			if asked.Add(1) <= statuses {
 				st.ProblemDetails = []*pb.Problem{paused.Proto()}

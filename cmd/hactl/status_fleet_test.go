@@ -146,8 +146,7 @@ func TestStatus_HealthyServersShareALine(t *testing.T) {
 func TestStatus_ShowsCrashesAgesAndUnservedRequests(t *testing.T) {
 	hoursAgo := time.Now().Add(-3 * time.Hour).UnixMilli()
 	st := fleetOf16()
-	st.Problems = []string{"old", "new"}
-	st.ProblemSinceUnixMs = map[string]int64{"old": hoursAgo}
+	st.ProblemDetails = []*pb.Problem{{Code: "other", Text: "old", SinceUnixMs: hoursAgo}, {Code: "other", Text: "new"}}
 	st.AppGates = []*pb.AppGateStatus{{Name: "shop", Traffic: &pb.GateTraffic{Refused: 5, Abandoned: 2}}}
 	st.Uptimes = []*pb.ServerUptime{{
 		Group:     "chat",

@@ -22,10 +22,10 @@ var long = &pb.StatusResponse{
 	AppliedIndex: 123456789,
 	Profile:      "lan",
 	RaftState:    "Follower",
-	Problems: []string{
-		"group chat: the instance of inference-eu-west-1a-03 is not ready (down, GET /health: 10.0.0.3:8000: " +
+	ProblemDetails: []*pb.Problem{{
+		Text: "group chat: the instance of inference-eu-west-1a-03 is not ready (down, GET /health: 10.0.0.3:8000: " +
 			"nothing listens there: is the server running?): look at it",
-	},
+	}},
 	Members: []*pb.Member{
 		{NodeId: "inference-eu-west-1a-01", Address: "inference-eu-west-1a-01.example.net:7001", Version: "v1.12.3"},
 	},
@@ -112,7 +112,7 @@ func TestTable_FitsTheTerminal(t *testing.T) {
 		}
 		whole := strings.Join(strings.Fields(outputs[80]), " ")
 		for _, reason := range []string{
-			long.GetProblems()[0], long.GetInstances()[1].GetReason(), night[0].GetDetail(),
+			long.GetProblemDetails()[0].GetText(), long.GetInstances()[1].GetReason(), night[0].GetDetail(),
 			moved.GetRollout().GetReason(), moved.GetInstances()[0].GetReason(),
 		} {
 			reason = strings.TrimSpace(reason)

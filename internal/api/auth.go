@@ -11,7 +11,6 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/api/rpc"
 	"github.com/hastate/hastate/internal/security/auth"
-	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -56,7 +55,7 @@ func (x *authServer) Enforce(ctx context.Context, req *pb.EnforceRequest) (*pb.E
 		}
 	}
 	cmd := &pb.Command{Op: &pb.Command_SetAuthEnforced{SetAuthEnforced: &pb.SetAuthEnforced{Enforced: enforced}}}
-	if err := x.change(ctx, "enforcing roles", cmd); err != nil {
+	if err := x.change(ctx, cmd); err != nil {
 		return nil, err
 	}
 	return &pb.EnforceResponse{Enforced: enforced}, nil
@@ -85,7 +84,7 @@ func (x *authServer) Revoke(ctx context.Context, req *pb.RevokeRequest) (*pb.Rev
 	}
 	by := strings.ToValidUTF8(who.Name[:min(len(who.Name), hastate.MaxTextBytes)], "")
 	revoked := &pb.RevokedCertificate{Id: id, Name: req.GetName(), RevokedBy: by}
-	err = x.change(ctx, what, &pb.Command{
+	err = x.change(ctx, &pb.Command{
 		Op: &pb.Command_RevokeCertificate{RevokeCertificate: &pb.RevokeCertificate{Certificate: revoked}},
 	})
 	if err != nil {
@@ -105,7 +104,7 @@ func (x *authServer) Unrevoke(ctx context.Context, req *pb.UnrevokeRequest) (*pb
 	cmd := &pb.Command{
 		Op: &pb.Command_UnrevokeCertificate{UnrevokeCertificate: &pb.UnrevokeCertificate{Id: req.GetCertificateId()}},
 	}
-	if err := x.change(ctx, "undoing a revocation", cmd); err != nil {
+	if err := x.change(ctx, cmd); err != nil {
 		return nil, err
 	}
 	return &pb.UnrevokeResponse{}, nil
@@ -119,10 +118,7 @@ func (x *authServer) ListRevoked(ctx context.Context, _ *pb.ListRevokedRequest) 
 }
 
 // change commits a change of the policy and waits until this node has applied it.
-func (x *authServer) change(ctx context.Context, what string, cmd *pb.Command) error {
-	if err := x.s.requireLevel(ctx, feature.Level2, what); err != nil {
-		return err
-	}
+func (x *authServer) change(ctx context.Context, cmd *pb.Command) error {
 	_, err := x.s.proposeAndWait(ctx, cmd, "")
 	return err
 }

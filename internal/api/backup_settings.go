@@ -11,7 +11,7 @@ import (
 )
 
 // addBackupSettings reports the voters that lack the backup settings of other members: only the
-// leader takes backups. configured omits the members that did not say, such as older versions.
+// leader takes backups. configured omits the members that did not respond.
 func addBackupSettings(res *pb.StatusResponse, configured map[string]bool) (problems []problem.Problem) {
 	var with []string
 	for _, m := range res.GetMembers() {

@@ -58,6 +58,7 @@ func (s *Services) status(ctx context.Context, req *pb.StatusRequest, checkRoute
 		Quorum:       s.quorumOf(there.members),
 	}
 	res.FeatureLevels = s.cfg.Membership.FeatureLevels()
+	res.Warnings = append(res.Warnings, s.cfg.Membership.LevelWarnings()...)
 	there.candidates[s.cfg.NodeID] = s.ownCandidates(ctx)
 	s.nameLeader(res)
 	var ofFleet []problem.Problem

@@ -209,7 +209,7 @@ func TestCluster_Snapshots(t *testing.T) {
 	follower.follow(leader, "n1")
 	follower.archive = bytes.Repeat([]byte("0123456789"), 100_000)
 	c := pb.NewClusterServiceClient(follower.conn)
-	save, err := c.SaveSnapshot(timed(t), &pb.SaveSnapshotRequest{DataConnection: true}) // as hactl 0.1.0 asks
+	save, err := c.SaveSnapshot(timed(t), &pb.SaveSnapshotRequest{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -162,6 +162,7 @@ type Membership interface {
 	OffSite() eligibility.OffSite
 	ReplicaLag() []*pb.ReplicaLag
 	DeadVoterWarnings() []string
+	LevelWarnings() []string
 	Upgrade(ctx context.Context, req *pb.UpgradeClusterRequest) (*pb.UpgradeClusterResponse, error)
 }
 

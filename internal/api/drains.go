@@ -11,8 +11,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -88,9 +86,6 @@ func (s *Services) drainsOf(ctx context.Context, node string, req *peerpb.Drains
 		return nil
 	}
 	resp, err := peerpb.NewPeerServiceClient(conn).Drains(ctx, req)
-	if status.Code(err) == codes.Unimplemented {
-		return &peerpb.DrainsResponse{} // an older node: an upgrade goes on when no problem is shown
-	}
 	if err != nil {
 		return nil
 	}

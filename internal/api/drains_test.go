@@ -3,16 +3,12 @@
 package api
 
 import (
-	"context"
 	"fmt"
 	"strings"
 	"testing"
 
 	"github.com/hashicorp/raft"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/status"
 
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -70,9 +66,8 @@ func TestCluster_StatusProblemsOfOthers(t *testing.T) {
 			{NodeId: "n2", Reachable: true},
 			{NodeId: "n3", Address: "h:3", Reachable: true},
 			{NodeId: "n4", Address: "h:4"},
-			{NodeId: "n5", Reachable: true},
 		}
-		asked.conns = map[raft.ServerID]*grpc.ClientConn{"n2": beside.conn, "n5": older(t)}
+		asked.conns = map[raft.ServerID]*grpc.ClientConn{"n2": beside.conn}
 	})
 	for _, all := range []bool{true, false} {
 		st, err := pb.NewClusterServiceClient(asked.conn).Status(t.Context(), &pb.StatusRequest{AskOthers: all})
@@ -82,29 +77,13 @@ func TestCluster_StatusProblemsOfOthers(t *testing.T) {
 		problems := strings.Join(st.GetProblems(), "\n")
 		for text, want := range map[string]bool{
 			"n1: the disk hangs": true, "n2: the certificate ends": all, "health query to member n3 timed out": all,
-			"member n4 at h:4 does not respond": true, "health query to member n4": false, "member n5": false,
+			"member n4 at h:4 does not respond": true, "health query to member n4": false,
 		} {
 			if strings.Contains(problems, text) != want {
 				t.Errorf("with all nodes %v, %q %v:\n%s", all, text, want, problems)
 			}
 		}
 	}
-}
-
-// older is the connection to a node that does not know the question.
-func older(t *testing.T) *grpc.ClientConn {
-	t.Helper()
-	conn, err := grpc.NewClient("passthrough:///older", grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithUnaryInterceptor(
-			func(context.Context, string, any, any, *grpc.ClientConn, grpc.UnaryInvoker, ...grpc.CallOption) error {
-				return status.Error(codes.Unimplemented, "unknown method")
-			},
-		))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = conn.Close() })
-	return conn
 }
 
 // When there is no leader all nodes miss it, and one line says so.

@@ -138,7 +138,7 @@ func (x *groupServer) Configure(ctx context.Context, req *pb.ConfigureRequest) (
 }
 
 // checkLease refuses a lease that the election of a leader would outlast, and a healthy primary
-// would be lost each time. One that the group has already, from an older version or another
+// would be lost each time. One that the group has already, for example from another
 // profile, is no reason to refuse what else changes.
 func (x *groupServer) checkLease(group string, p *pb.GroupPolicy) error {
 	shortest := x.s.cfg.Profile.Lease

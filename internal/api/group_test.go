@@ -17,7 +17,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/api/rpc"
-	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/status/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -286,12 +286,12 @@ func TestConfigure_ModelThatNobodyShows(t *testing.T) {
 		shows      *pb.ModelRef
 		registered bool
 		want       codes.Code
-		reason     string
+		code       condition.Code
 	}{
 		{state: ready, want: codes.FailedPrecondition},
 		{state: ready, shows: started, want: codes.FailedPrecondition},
 		{state: ready, shows: started, registered: true, want: codes.OK}, // just now: it will
-		{state: ready, reason: adapter.ReasonOnDemand, want: codes.OK},
+		{state: ready, code: condition.OnDemand, want: codes.OK},
 		{state: live, want: codes.OK}, // it may load that yet
 	} {
 		state, want := c.state, c.want
@@ -299,7 +299,7 @@ func TestConfigure_ModelThatNobodyShows(t *testing.T) {
 		r.lock(func() {
 			r.groups["default"] = &pb.Group{Name: "default"}
 			r.instances = []*pb.Instance{
-				{Group: "default", NodeId: "n1", State: state, Model: c.shows, Reason: c.reason},
+				{Group: "default", NodeId: "n1", State: state, Model: c.shows, Code: c.code.Field()},
 			}
 			if c.registered {
 				r.models = []*pb.ModelVersion{{Ref: versionOf("1")}}

@@ -117,8 +117,8 @@ func (x *modelServer) StartRollout(ctx context.Context, req *pb.StartRolloutRequ
 	return &pb.StartRolloutResponse{Rollout: r}, nil
 }
 
-// checkTimes refuses a step that may take longer than all of them. The log takes such a plan: nodes
-// of older versions do.
+// checkTimes refuses a step that may take longer than all of them. The state machine accepts such a
+// plan, because stored logs may have one.
 func checkTimes(plan *pb.RolloutPlan) error {
 	step := plan.GetStepMs()
 	whole := cmp.Or(plan.GetWholeMs(), hastate.DefaultRolloutMillis)

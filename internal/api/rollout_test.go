@@ -37,7 +37,7 @@ func twoInstances(t *testing.T, change ...func(*Config)) *rig {
 	return r
 }
 
-// Rollouts are part of feature level 1, so the members' versions do not matter.
+// The members' versions do not matter to a rollout.
 func TestStartRollout_MixedVersions(t *testing.T) {
 	r := twoInstances(t)
 	r.lock(func() {

@@ -37,16 +37,14 @@ func (s *Services) addHistory(res *pb.StatusResponse, there surroundings, proble
 	cluster := problem.In(res)
 	for i, p := range problems {
 		line := p.String()
-		ids := []string{cluster.ID(p), problem.OlderID(line)}
+		id := cluster.ID(p)
 		var starts []int64
 		if !p.Since.IsZero() {
 			starts = append(starts, p.Since.UnixMilli())
 		}
 		for _, report := range reports {
-			for _, id := range ids {
-				if start, ok := report.GetProblemStarts()[id]; ok {
-					starts = append(starts, start)
-				}
+			if start, ok := report.GetProblemStarts()[id]; ok {
+				starts = append(starts, start)
 			}
 		}
 		if len(starts) > 0 {

@@ -74,7 +74,7 @@ func (s *Services) memberProblems(there surroundings, lost map[string]bool) []pr
 		case there.cuts.involve(id) || lost[id]:
 		case by != "" && cause != "":
 			out = append(out, missed.Fix("%s", cause))
-		case by != "" && len(there.responses[id].GetProblems()) > 0:
+		case by != "" && len(there.responses[id].GetReportedProblems()) > 0:
 			out = append(out, problem.New(missed.Code, missed.Subject,
 				"member %s at %s is running, but does not respond to %s in Raft", id, m.GetAddress(), by).
 				Fix("fix its problems above"))
@@ -214,8 +214,7 @@ func notReady(in *pb.Instance, r *pb.Rollout) problem.Problem {
 	return p.Fix("check its model server and node")
 }
 
-// unreportedEjections names the ejected servers that are not among the known problems. The gate
-// of an older release reports its own.
+// unreportedEjections names the ejected servers that are not among the known problems.
 func unreportedEjections(instances []*pb.Instance, known []problem.Problem) (out []problem.Problem) {
 	for _, in := range instances {
 		code := condition.Of(in)

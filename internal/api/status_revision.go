@@ -157,7 +157,7 @@ func compareRevisions(
 	}
 	if len(silent) > 0 {
 		res.Warnings = append(res.Warnings, fmt.Sprintf("no revision is known for the configuration of %s, "+
-			"so it may differ from fleet.yaml: run 'hactl apply', with --package for a release before 0.5.0",
+			"so it may differ from fleet.yaml: run 'hactl apply'",
 			hostList(silent)))
 	}
 	return problems

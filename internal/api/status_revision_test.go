@@ -49,7 +49,7 @@ func TestCompareRevisions(t *testing.T) {
 			running{"a": on("a", first), "b": on("b", first)},
 			"host b is no longer in fleet.yaml",
 		},
-		"older release": {
+		"no revision": {
 			second,
 			running{"a": on("a", second), "b": {}},
 			"no revision is known for the configuration of host b",

@@ -12,7 +12,7 @@ import (
 func TestFailoverProblems_AskForNoInstanceWhileASpareStandsIn(t *testing.T) {
 	instances := []*pb.Instance{
 		{NodeId: "regular"},
-		{NodeId: "spare", Reason: spare.Describe(&pb.Spare{Gpus: "0", State: spare.Serving})},
+		{NodeId: "spare", SpareState: spare.Serving},
 	}
 	for primary, want := range map[string]int{"regular": 1, "spare": 0} {
 		problems := failoverProblems(&pb.StatusResponse{}, &pb.Group{Holder: primary}, instances, &pb.Standbys{})

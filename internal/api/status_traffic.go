@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/state/cause"
+	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -60,6 +61,11 @@ func (s *Services) addAppGates(res *pb.StatusResponse, there surroundings) {
 		return cmp.Or(identity(a, b), cmp.Compare(a.GetReportedAgoMs(), b.GetReportedAgoMs()))
 	})
 	res.AppGates = slices.CompactFunc(all, func(a, b *pb.AppGateStatus) bool { return identity(a, b) == 0 })
+	for _, gate := range res.GetAppGates() {
+		if err := feature.CheckVersion("the application gate at "+gate.GetAddress(), gate.GetVersion()); err != nil {
+			res.Warnings = append(res.Warnings, err.Error())
+		}
+	}
 }
 
 // leaseLosses warns of leases that were lost recently, or is empty. One failover from a dead host

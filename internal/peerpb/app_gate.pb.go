@@ -140,7 +140,7 @@ type ReportAppGateRequest struct {
 	Stopped bool `protobuf:"varint,3,opt,name=stopped,proto3" json:"stopped,omitempty"`
 	// What the gate's metrics have gained since the last report. The node adds that to its own.
 	Metrics []*MetricIncrease `protobuf:"bytes,4,rep,name=metrics,proto3" json:"metrics,omitempty"`
-	// Numbers the reports of a process from 1. A node counts each number once. Releases up to 0.5.0 send 0.
+	// Numbers the reports of a process from 1. A node counts each number once.
 	Sequence uint64 `protobuf:"varint,5,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	// Set if the report was sent before. Its traffic is then out of date.
 	Resent        bool `protobuf:"varint,6,opt,name=resent,proto3" json:"resent,omitempty"`

@@ -1240,7 +1240,7 @@ type HelloRequest struct {
 	Generation uint64 `protobuf:"varint,20,opt,name=generation,proto3" json:"generation,omitempty"`
 	// The newest generation that it knows to have replaced the earlier ones.
 	Recovered uint64 `protobuf:"varint,21,opt,name=recovered,proto3" json:"recovered,omitempty"`
-	// It can learn of other replicas from a Directory. Older nodes need a Hello from each.
+	// Always true: it learns of other replicas from a Directory.
 	ReadsDirectory bool `protobuf:"varint,22,opt,name=reads_directory,json=readsDirectory,proto3" json:"reads_directory,omitempty"`
 	// Asks for the receiver's Directory. Only members get it.
 	WantDirectory bool `protobuf:"varint,23,opt,name=want_directory,json=wantDirectory,proto3" json:"want_directory,omitempty"`
@@ -1866,7 +1866,7 @@ type JoinResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// A number of this admission, higher than that of any earlier one. Of two nodes with one id the one with the lower
-	// number was removed. 0 for those that began the cluster, and from older leaders.
+	// number was removed. 0 for those that began the cluster.
 	Admission uint64 `protobuf:"varint,2,opt,name=admission,proto3" json:"admission,omitempty"`
 	// As in HelloRequest.
 	Generation    uint64 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"`
@@ -2233,7 +2233,7 @@ type CanvassResponse struct {
 	RequestsRunning uint32 `protobuf:"varint,44,opt,name=requests_running,json=requestsRunning,proto3" json:"requests_running,omitempty"`
 	// The model server's process runs and is not up yet. Unlike restarting, it is also set after a failed start.
 	Starting bool `protobuf:"varint,45,opt,name=starting,proto3" json:"starting,omitempty"`
-	// As in Instance. Unset from releases up to 0.6.0.
+	// As in Instance.
 	Code          *string `protobuf:"bytes,46,opt,name=code,proto3,oneof" json:"code,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2470,7 +2470,7 @@ type NominateRequest struct {
 	Force bool `protobuf:"varint,5,opt,name=force,proto3" json:"force,omitempty"`
 	// Bring the instance to READY first, if it is WARM or LIVE.
 	Prepare bool `protobuf:"varint,6,opt,name=prepare,proto3" json:"prepare,omitempty"`
-	// The leader no longer needs a standby that it woke. The nomination is 0, so that older nodes refuse it.
+	// The leader no longer needs a standby that it woke. The nomination is 0.
 	Withdraw bool `protobuf:"varint,7,opt,name=withdraw,proto3" json:"withdraw,omitempty"`
 	// The candidate held epoch until its lease lapsed, and was not revoked: paused responses may continue.
 	AfterLapse    bool `protobuf:"varint,8,opt,name=after_lapse,json=afterLapse,proto3" json:"after_lapse,omitempty"`
@@ -3025,10 +3025,9 @@ type DrainsResponse struct {
 	// Of the node's own model servers.
 	Uptimes      []*v1.ServerUptime `protobuf:"bytes,80,rep,name=uptimes,proto3" json:"uptimes,omitempty"`
 	ServerEvents []*v1.ServerEvent  `protobuf:"bytes,81,rep,name=server_events,json=serverEvents,proto3" json:"server_events,omitempty"`
-	// When a voter first saw the cluster's problems, in Unix milliseconds, by code and subject. Releases up to 0.6.0 use
-	// the part of their text that does not vary.
+	// When a voter first saw the cluster's problems, in Unix milliseconds, by code and subject.
 	ProblemStarts map[string]int64 `protobuf:"bytes,82,rep,name=problem_starts,json=problemStarts,proto3" json:"problem_starts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	// The values behind problems. Releases up to 0.6.0 send none.
+	// The values behind problems.
 	ReportedProblems []*ReportedProblem `protobuf:"bytes,83,rep,name=reported_problems,json=reportedProblems,proto3" json:"reported_problems,omitempty"`
 	// The certificates that clients have presented to this node.
 	ClientCertificates []*v1.ClientCertificate `protobuf:"bytes,85,rep,name=client_certificates,json=clientCertificates,proto3" json:"client_certificates,omitempty"`

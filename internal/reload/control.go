@@ -78,8 +78,7 @@ func Call(ctx context.Context, pid int, request, response any) error {
 	conn, err := new(net.Dialer).DialContext(ctx, "unix", address(pid))
 	if err != nil {
 		return fmt.Errorf(
-			"process %d is not a running 'hanode run' or 'hanode gate', or needs a restart because it is "+
-				"a node of release 0.2.0 or a gate of release 0.6.0, or older; "+
+			"process %d is not a running 'hanode run' or 'hanode gate'; "+
 				"a node that has reloaded keeps the PID with which it was started",
 			pid,
 		)

@@ -33,8 +33,7 @@ import (
 )
 
 const (
-	// Flag is the first argument of a process that another has started. Releases that cannot take
-	// over reject it.
+	// Flag is the first argument of a process that another has started.
 	Flag = "--reloaded"
 	// linkFD is the socket to the previous process. The inherited files follow it.
 	linkFD = 3
@@ -187,7 +186,7 @@ func (p *Process) Report(failure string) { p.report(failure, "") }
 // Reply is a successful Report, with a text for Start to return.
 func (p *Process) Reply(reply string) { p.report("", reply) }
 
-// report sends two JSON values. Releases up to 0.5.0 send and read only the first.
+// report sends two JSON values.
 func (p *Process) report(failure, reply string) {
 	if !p.IsFirst() {
 		encoder := json.NewEncoder(p.previous)
@@ -208,8 +207,7 @@ func (p *Process) Current() int {
 }
 
 // Start runs path with this program's arguments and the kept files, and waits for its Report.
-// After an error the new process is gone. Unless reply is nil, it also waits for the process's Reply
-// or its exit.
+// After an error the new process is gone. Unless reply is nil, it also waits for the process's Reply.
 func (p *Process) Start(
 	ctx context.Context,
 	path string,
@@ -249,18 +247,18 @@ func (p *Process) Start(
 	var failure string
 	decoder := json.NewDecoder(link)
 	err = errors.Join(json.NewEncoder(link).Encode(m), decoder.Decode(&failure))
+	if err == nil && failure == "" && reply != nil {
+		err = decoder.Decode(reply)
+	}
 	switch {
 	case err == nil && failure == "":
-		if reply != nil {
-			_ = decoder.Decode(reply) // an older release has none
-		}
 		return next, nil
 	case err == nil:
 		err = errors.New(failure)
 	case ctx.Err() != nil:
 		err = fmt.Errorf("wait for %s: %w", path, context.Cause(ctx))
 	default:
-		err = fmt.Errorf("%s has crashed, or is a release that cannot reload: see the log", path)
+		err = fmt.Errorf("%s has crashed, or is too old for a rollback: see the log", path)
 	}
 	Kill(next)
 	return nil, err

@@ -14,9 +14,8 @@ import (
 // errUnknownCommand: there is something that this program cannot apply.
 var errUnknownCommand = errors.New("unknown command or field, written by a newer version: upgrade this node")
 
-// errPutEpoch keeps PutRequest.epoch out of the log. The API moves it into the session, so only an
-// older node can have forwarded it.
-var errPutEpoch = errors.New("the node that received the put does not know its epoch field: upgrade that node")
+// errPutEpoch keeps PutRequest.epoch out of the log. The API moves it into the session.
+var errPutEpoch = errors.New("the epoch of a put must be in its session")
 
 // CheckCommand refuses a command that a state machine of this version would
 // not know completely. Proposers call it before a command gets into the log: one

@@ -11,7 +11,7 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// addedAtLevel lists every field and enum value of the log that release 0.1.0 does not have,
+// addedAtLevel lists every field and enum value of the log that level 1 does not have,
 // without the package name, under the level that a cluster needs for it.
 var addedAtLevel = [feature.Highest + 1][]string{
 	// The commands that leave level 1 must be allowed there. Their proposers check the members.

@@ -19,17 +19,10 @@ import (
 	"github.com/hastate/hastate/internal/base/proc"
 )
 
-func TestAppGate_MixedReleases(t *testing.T) { testMixedAppGate(t, release040) }
-
-func TestAppGate_MixedWith050(t *testing.T) { testMixedAppGate(t, release050) }
-
-func TestAppGate_MixedWith060(t *testing.T) { testMixedAppGate(t, release060) }
-
-// testMixedAppGate runs a directory that a release wrote, with that release's application gate
+// TestAppGate_MixedReleases runs a directory that the last release wrote, with its application gate
 // beside new members, and the reverse. A stream for an alias must survive the loss of its server.
-func testMixedAppGate(t *testing.T, with release) {
-	t.Helper()
-	programs := buildRelease(t, with)
+func TestAppGate_MixedReleases(t *testing.T) {
+	programs := buildRelease(t, lastRelease)
 	t.Parallel() // after the build, which would starve the clusters of other tests
 	old := filepath.Join(programs, "hanode")
 	for name, use := range map[string]struct{ members, gate string }{

@@ -58,30 +58,16 @@ var fleetFaults = []struct {
 }
 
 func TestProblems_OneLineForEachCause(t *testing.T) {
-	testOneLine(t, hactlPath, hanodePath, hanodePath)
-}
-
-func TestProblems_MixedWith060(t *testing.T) {
-	programs := buildRelease(t, release060)
-	hactl := filepath.Join(programs, "hactl")
-	old := filepath.Join(programs, "hanode")
-	t.Run("old victim", func(t *testing.T) { testOneLine(t, hactl, old, hanodePath) })
-	t.Run("new victim", func(t *testing.T) { testOneLine(t, hactl, hanodePath, old) })
-}
-
-// testOneLine gives each fault to a fleet that hactl has written, and whose hosts run the programs
-// victim and others.
-func testOneLine(t *testing.T, hactl, victim, others string) {
 	for _, fault := range fleetFaults {
 		t.Run(string(fault.code), func(t *testing.T) {
-			f := startTroubledFleet(t, hactl, victim, others)
+			f := startTroubledFleet(t)
 			fault.inject(f)
 
 			var since time.Time
 			var lines []string
 			eventuallyWithin(t, 5*time.Minute, "one steady line", func() error {
 				_ = retry.Sleep(t.Context(), time.Second) // each status asks all nodes
-				r := f.run(hactlPath, "status", "--check")
+				r := f.run("status", "--check")
 				lines = problemLine.FindAllString(r.stdout, -1)
 				if r.code != 7 || len(lines) != 1 || !strings.HasSuffix(lines[0], "["+string(fault.code)+"]") {
 					if len(lines) > 0 {
@@ -98,18 +84,13 @@ func testOneLine(t *testing.T, hactl, victim, others string) {
 				}
 				return nil
 			})
-			wide := f.run(hactlPath, "status", "-o", "wide").stdout
+			wide := f.run("status", "-o", "wide").stdout
 			t.Logf("%s, with %d related", lines[0], strings.Count(wide, "  related: "))
-
-			// The hactl of a release knows only the lines.
-			if r := f.run(hactl, "status"); r.code != 0 || !problemLine.MatchString(r.stdout) {
-				t.Error(r)
-			}
 		})
 	}
 }
 
-func startTroubledFleet(t *testing.T, hactl, victim, others string) *troubledFleet {
+func startTroubledFleet(t *testing.T) *troubledFleet {
 	at := newAddresses()
 	f := &troubledFleet{t: t, disk: smallDisk(t), noStart: filepath.Join(t.TempDir(), "no-start")}
 	if err := syscall.Mount("tmpfs", f.disk, "tmpfs", syscall.MS_REMOUNT, "size=2g"); err != nil {
@@ -139,14 +120,14 @@ func startTroubledFleet(t *testing.T, hactl, victim, others string) *troubledFle
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.localFleet = initFleetFile(t, hactl, at, string(text))
+	f.localFleet = initFleetFile(t, hactlPath, at, string(text))
 
-	f.startHost(at[0], others, memdir.New(t))
-	f.startHost(at[2], others, memdir.New(t))
-	f.victims = f.startHost(at[1], victim, f.disk)
-	url := f.startAppGate(t, others)
+	f.startHost(at[0], hanodePath, memdir.New(t))
+	f.startHost(at[2], hanodePath, memdir.New(t))
+	f.victims = f.startHost(at[1], hanodePath, f.disk)
+	url := f.startAppGate(t, hanodePath)
 	eventuallyWithin(t, startTimeout, "all servers", func() error {
-		r := f.run(hactlPath, "status", "--wait", "10s")
+		r := f.run("status", "--wait", "10s")
 		if r.code != 0 || strings.Count(r.stdout, " serving ") < 6 {
 			return errors.New(r.String())
 		}
@@ -156,9 +137,9 @@ func startTroubledFleet(t *testing.T, hactl, victim, others string) *troubledFle
 	return f
 }
 
-// run runs a hactl as the administrator, at the first host.
-func (f *troubledFleet) run(hactl string, args ...string) result {
-	return runProgram(f.t, nil, hactl, append(args,
+// run runs hactl as the administrator, at the first host.
+func (f *troubledFleet) run(args ...string) result {
+	return runProgram(f.t, nil, hactlPath, append(args,
 		"--endpoints", f.at[0]+":7001",
 		"--tls-ca", filepath.Join(f.dir, "ca.pem"),
 		"--tls-cert", filepath.Join(f.dir, "admin.pem"),
@@ -220,7 +201,7 @@ func (f *troubledFleet) fillDisk() {
 
 	value := strings.Repeat("x", 60<<10)
 	eventuallyWithin(f.t, startTimeout, "a write to fail", func() error {
-		r := f.run(hactlPath, "session", "put", "filler", value, "--group", "chat")
+		r := f.run("session", "put", "filler", value, "--group", "chat")
 		for _, node := range f.victims {
 			if !strings.Contains(node.Tail(), "storage is stalled") {
 				return fmt.Errorf("the last write: %s", r.stderr)

@@ -6,7 +6,6 @@ package process
 
 import (
 	"encoding/json"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -14,9 +13,6 @@ import (
 	"testing"
 	"time"
 )
-
-var fleetPackage = flag.String("fleet-package", "",
-	"the .deb of release 0.4.0, whose fleet the production tests upgrade with hactl apply")
 
 const (
 	applyNow, applyDry = "hactl apply --dir prod --yes", "hactl apply --dir prod --dry-run"
@@ -293,20 +289,20 @@ func (s *site) statusIsTrue(round int) []string {
 	return status.Fleet.Differing
 }
 
-// TestProduction_ApplyUpgrade takes over a fleet that release 0.4.0 has set up by hand, and then
+// TestProduction_ApplyUpgrade takes over a fleet that the last release has set up by hand, and then
 // loses its directory.
 func TestProduction_ApplyUpgrade(t *testing.T) {
-	if *fleetPackage == "" {
+	if *previousPackage == "" {
 		t.Skip("it needs a package: use make test-apply")
 	}
-	s := newApplySite(t, *fleetPackage, 1, 2, witnessHost)
+	s := newApplySite(t, *previousPackage, 1, 2, witnessHost)
 	s.applyFile(3)
 	s.awaitServers(2, 5)
 	load := s.chatLoad()
 	const serverAndNode = "pgrep -f ^/opt/fakeengine; systemctl show -p MainPID hanode"
 	before := s.on(1, serverAndNode)
 	s.on(operatorHost, "dpkg --force-confold -i /srv/hastate.deb")
-	s.converge(withPackage, "install hastate.deb over v0.4.0")
+	s.converge(withPackage, "install hastate.deb over "+lastRelease.version)
 	if after := s.on(1, serverAndNode); after != before {
 		t.Errorf("the upgrade replaced %s with %s", before, after)
 	}

@@ -103,38 +103,6 @@ func TestProduction_Fleet(t *testing.T) {
 	)
 }
 
-// TestProduction_Adoption adds a model to hosts that release 0.3.0 has set up.
-func TestProduction_Adoption(t *testing.T) {
-	if *previousPackage == "" {
-		t.Skip("it needs a package: use make test-production")
-	}
-	s := newSite(t, *previousPackage, []int{1, 2, witnessHost}, fleetBinds(t)...)
-	s.followPage(llamaCppOnHosts(t), false)
-	const identities = "cat /var/lib/hanode/node.json | grep -oE '\"(node|cluster)_id\": ?\"[^\"]+'"
-	before, load := s.on(1, identities), s.newFleetLoad()
-	load.chat("any")
-	s.on(operatorHost, "dpkg --force-confold -i /srv/hastate.deb")
-	for _, host := range s.hosts {
-		s.on(host, "dpkg --force-confold -i /srv/hastate.deb; hanode install --upgrade")
-	}
-	_, embed, _ := strings.Cut(fleetFile, "  embed:")
-	s.on(operatorHost, "hactl init --dir prod; cat >>prod/fleet.yaml <<'EOF'\n  embed:"+embed+"EOF")
-	// The first install changes the sandbox, which restarts the witness's node and moves the
-	// address.
-	load.proceed()
-	load.stop()
-	s.applyFile(3)
-	s.awaitServers(4, 5)
-	s.await(witnessHost, "ip address", "10.0.0.100")
-	load = s.newFleetLoad()
-	load.chat("any")
-	load.embed("embed")
-	load.proceed()
-	if after := s.on(1, identities); after != before {
-		t.Errorf("the host was %s, and is %s", before, after)
-	}
-}
-
 func fleetBinds(t *testing.T) []string {
 	encoder := filepath.Join(t.TempDir(), "embed.gguf")
 	if err := cmp.Or(os.WriteFile(encoder, gguf.Encoder(1), 0o644), os.Chmod(encoder, 0o644)); err != nil {

@@ -130,16 +130,15 @@ func TestProduction_Servers(t *testing.T) {
 				if name == "vllm" {
 					s.patience = siteTimeout
 				}
-				s.followPage(server, from == "current")
+				s.followPage(server)
 				s.upgradeAndReboot()
 			})
 		}
 	}
 }
 
-// followPage sets the cluster up. Release 0.3.0 needs the model before the install, and cannot pass
-// the drill with every server.
-func (s *site) followPage(server hostedServer, current bool) {
+// followPage sets the cluster up.
+func (s *site) followPage(server hostedServer) {
 	page := readProductionPage(s.t)
 	if server.flags != "" {
 		configure, _, _ := strings.Cut(page.configure, "-- /opt/")
@@ -150,20 +149,11 @@ func (s *site) followPage(server hostedServer, current bool) {
 		s.on(2, script+"\n:")
 	}
 	onServers(server.setup)
-	if !current {
-		onServers(strings.ReplaceAll(server.pull, "/srv/ollama", "/var/cache/hanode/ollama") +
-			"\ninstall -d -o hanode -g hanode /var/cache/hanode")
-		server.variables = strings.Fields(strings.ReplaceAll(strings.Join(server.variables, " "), "/srv/ollama",
-			"/var/cache/hanode/ollama"))
-	}
 	s.on(
 		operatorHost,
 		page.configure+"\nprintf '%s\\n' "+strings.Join(server.variables, " ")+" | tee prod/10.0.0.{1,2}/node.env",
 	)
-	if !current {
-		page.install = installCommand(1, "") + "\n" + installCommand(2, "") + "\n" + installCommand(witnessHost, "")
-	}
-	if current && server.pull != "" {
+	if server.pull != "" {
 		s.expect(operatorHost, page.install, 1, "ollama pull", "run apply again")
 		s.await(operatorHost, "hactl status", "ollama pull")
 		onServers(server.pull)
@@ -171,10 +161,6 @@ func (s *site) followPage(server hostedServer, current bool) {
 	s.t.Log(s.on(operatorHost, page.install))
 	s.await(operatorHost, "hactl status", " serving ")
 	s.await(witnessHost, "ip address", "10.0.0.100")
-	if !current {
-		s.await(operatorHost, "hactl status", "1 of 1 eligible")
-		return
-	}
 	s.awaitHealthy()
 	s.awaitQuietLog(1)
 	drill := page.drill

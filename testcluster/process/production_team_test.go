@@ -6,7 +6,6 @@ package process
 
 import (
 	"context"
-	"flag"
 	"fmt"
 	"io"
 	"net"
@@ -17,8 +16,6 @@ import (
 	"testing"
 	"time"
 )
-
-var teamPackage = flag.String("team-package", "", "the .deb of release 0.6.0, whose fleet a team takes over")
 
 // The operator's machine is also the application's host, and runs the packaged gate.
 const (
@@ -118,19 +115,19 @@ func as(name, script string) string {
 	return fmt.Sprintf(enter, name) + script
 }
 
-// TestProduction_TeamTakesTurns begins with a fleet that release 0.6.0 has installed. Two operators
+// TestProduction_TeamTakesTurns begins with a fleet that the last release has installed. Two operators
 // take turns and lose their directories, and a third locks them out.
 func TestProduction_TeamTakesTurns(t *testing.T) {
-	if *teamPackage == "" {
+	if *previousPackage == "" {
 		t.Skip("it needs a package: use make test-team")
 	}
 	const op = operatorHost
 	const pull, push = "cp ../fleet.yaml prod/ && ", " && cp prod/fleet.yaml .."
-	s := newTeamSite(t, *teamPackage, teamFleet)
+	s := newTeamSite(t, *previousPackage, teamFleet)
 	s.on(op, applyNow+" && sudo install -D -o hanode -m 600 -t /etc/hanode-gate prod/app-gate/*")
 	load := s.appGateLoad()
 	load.proceed()
-	// Only hactl is upgraded here, so that the application keeps the gate and the bundle of 0.6.0.
+	// Only hactl is upgraded here, so that the application keeps its gate and its bundle.
 	s.on(op, "dpkg --fsys-tarfile /srv/hastate.deb | tar -x -C / ./usr/bin/hactl")
 	before := s.processes()
 	step := func(name, script string) {

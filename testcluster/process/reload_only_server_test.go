@@ -16,7 +16,7 @@ import (
 // result receives the outcome of that request.
 func startBusyOnlyServer(t *testing.T, tokens int) (r reloadable, result <-chan error) {
 	t.Helper()
-	r = startReloadableNodes(t, 1, hanodePath, "gate: {balance: spread}")
+	r = startReloadableWith(t, options{size: 1, program: hanodePath}, "gate: {balance: spread}")
 	r.drain(t, 5*time.Minute)
 
 	done := make(chan error, 1)

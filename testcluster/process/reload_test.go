@@ -20,6 +20,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/hastate/hastate/internal/state/feature"
 )
 
 // reloadable is a cluster whose binary and config files can be replaced.
@@ -29,14 +31,11 @@ type reloadable struct {
 }
 
 func startReloadable(t *testing.T, settings string) reloadable {
-	return startReloadableOn(t, hanodePath, settings)
+	return startReloadableWith(t, options{program: hanodePath}, settings)
 }
 
-func startReloadableOn(t *testing.T, binary, settings string) reloadable {
-	return startReloadableNodes(t, 3, binary, settings)
-}
-
-func startReloadableNodes(t *testing.T, size int, binary, settings string) reloadable {
+// startReloadableWith installs o.program, and starts the nodes from that link.
+func startReloadableWith(t *testing.T, o options, settings string) reloadable {
 	r := reloadable{dir: t.TempDir(), fenced: fenced{&realServers{
 		sign: "HASTATE_SERVER", parts: []string{"-dialect"}, path: "/v1/completions", read: readLlama,
 		gates: map[string]string{}, apis: map[string]string{},
@@ -49,25 +48,24 @@ func startReloadableNodes(t *testing.T, size int, binary, settings string) reloa
 			}
 		},
 	}}}
-	r.install(t, binary)
-	program := filepath.Join(r.dir, "hanode")
-	r.servers = &servers{
-		cluster: newCluster(t, options{size: size, program: program, nodeArgs: func(id string) []string {
-			at := addresses(t, 2)
-			r.gates[id], r.apis[id] = at[0], at[1]
-			config := r.write(
-				t,
-				id,
-				fmt.Sprintf("child: {command: [env, %q, %q, -dialect, vllm, -http, %q, -control, %q, "+
-					"-tokens-per-second, '20']}\n%s\n",
-					r.sign+"="+at[1], enginePath, at[1], addresses(t, 1)[0], settings),
-			)
-			return []string{
-				"--config", config, "--gate-listen", at[0], "--instance-kind", "vllm", "--instance-target",
-				"http://" + at[1], "--instance-timeout", "5s",
-			}
-		}}),
+	r.install(t, o.program)
+	o.program = filepath.Join(r.dir, "hanode")
+	o.nodeArgs = func(id string) []string {
+		at := addresses(t, 2)
+		r.gates[id], r.apis[id] = at[0], at[1]
+		config := r.write(
+			t,
+			id,
+			fmt.Sprintf("child: {command: [env, %q, %q, -dialect, vllm, -http, %q, -control, %q, "+
+				"-tokens-per-second, '20']}\n%s\n",
+				r.sign+"="+at[1], enginePath, at[1], addresses(t, 1)[0], settings),
+		)
+		return []string{
+			"--config", config, "--gate-listen", at[0], "--instance-kind", "vllm", "--instance-target",
+			"http://" + at[1], "--instance-timeout", "5s",
+		}
 	}
+	r.servers = &servers{cluster: newCluster(t, o)}
 	r.waitWhole(t, 0)
 	return r
 }
@@ -272,19 +270,11 @@ func TestReload_UnstreamedRequestsDoNotStartOver(t *testing.T) {
 	}
 }
 
-func TestReload_From030(t *testing.T) { testReloadFrom(t, release030) }
-
-func TestReload_From040(t *testing.T) { testReloadFrom(t, release040) }
-
-func TestReload_From050(t *testing.T) { testReloadFrom(t, release050) }
-
-func TestReload_From060(t *testing.T) { testReloadFrom(t, release060) }
-
-// testReloadFrom reloads each node from a release to this version and back, under load. In each
-// mix of versions, the primary's model server is killed.
-func testReloadFrom(t *testing.T, from release) {
-	t.Helper()
-	old := filepath.Join(buildRelease(t, from), "hanode")
+// TestReload_FromLastRelease reloads each node of a cluster at feature level 1 to this version and
+// back, under load. In each mix of versions, the primary's model server is killed. No request may
+// fail.
+func TestReload_FromLastRelease(t *testing.T) {
+	old := filepath.Join(buildRelease(t, lastRelease), "hanode")
 	t.Parallel() // after the build, which would starve the clusters of other tests
 	for name, settings := range map[string]string{
 		"defaults": "",
@@ -292,7 +282,8 @@ func testReloadFrom(t *testing.T, from release) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := startReloadableOn(t, old, settings)
+			r := startReloadableWith(t, options{program: old, dirs: level1Dirs(t)}, settings)
+			awaitStatus(t, levelLine(feature.Level1), r.hosts...)
 			stop, current := r.load(t, 2, 100), r.newBinary(t)
 			reloadTo := func(binary string, h *host) {
 				before := r.server(t, h)
@@ -304,6 +295,7 @@ func testReloadFrom(t *testing.T, from release) {
 			}
 			for i, h := range r.hosts {
 				reloadTo(current, h)
+				awaitStatus(t, levelLine(feature.Baseline), h)
 				if running := reloadedFrom(current); len(running) != i+1 {
 					t.Fatalf("after %d reloads, the new binary runs as %v", i+1, running)
 				}
@@ -338,7 +330,7 @@ func TestReload_Refusals(t *testing.T) {
 		reloadAsNobody(t, h)
 	}
 	r.install(t, "/bin/false")
-	reloadNode(t, h, "cannot reload")
+	reloadNode(t, h, "has crashed")
 	// This one passes the check, and then crashes.
 	r.install(
 		t,

@@ -14,7 +14,6 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
@@ -147,10 +146,9 @@ func (l *appendLoad) stop() {
 	l.group.Wait()
 }
 
-// TestUpgradeToRoles takes a loaded cluster of the release, whose certificates have no roles, to
-// enforced roles. No request may fail.
+// TestUpgradeToRoles takes a loaded cluster whose certificates have no roles to enforced roles. No
+// request may fail.
 func TestUpgradeToRoles(t *testing.T) {
-	release := buildRelease(t, release010)
 	t.Parallel()
 	ca := newRoleAuthority(t)
 	for _, name := range []string{"n1", "n2", "n3", "legacy", "app"} {
@@ -158,7 +156,7 @@ func TestUpgradeToRoles(t *testing.T) {
 	}
 	ca.issueRole("admin", auth.Admin)
 	c := newCluster(t, options{
-		program:  filepath.Join(release, "hanode"),
+		dirs:     level1Dirs(t),
 		nodeArgs: ca.flagsOf,
 		dial:     ca.dialAs("admin"),
 	})
@@ -166,36 +164,10 @@ func TestUpgradeToRoles(t *testing.T) {
 	legacy, admin := all.with(ca.flagsOf("legacy")...), all.with(ca.flagsOf("admin")...)
 	load := startAppendLoad(t, c.endpoints(), ca.dialAs("app"))
 	load.progresses("the start")
-	legacy.ok("snapshot", "save", filepath.Join(t.TempDir(), "from-release"))
-
-	for _, h := range c.hosts {
-		send(t, h.node, syscall.SIGTERM)
-		ended(t, h.node)
-		h.program = hanodePath
-		c.startNode(h)
-		for _, next := range c.hosts { // each version leads the other
-			eventually(t, next.id+" as the leader", func() error {
-				if c.leader() != next {
-					return fmt.Errorf("%v", legacy.run("leader", "transfer", "--to", next.id))
-				}
-				return nil
-			})
-			load.progresses("the upgrade of " + h.id + ", with the leader " + next.id)
-		}
-	}
-	r := runProgram(t, nil, filepath.Join(release, "hactl"),
-		append([]string{"snapshot", "save", filepath.Join(t.TempDir(), "by-release")}, legacy.flags...)...)
-	if r.code != 0 {
-		t.Error(r)
-	}
+	legacy.ok("snapshot", "save", filepath.Join(t.TempDir(), "backup"))
 	if out := legacy.ok("status"); !strings.Contains(out, "warning: certificates without a role") {
 		t.Errorf("no warning in:\n%s", out)
 	}
-	if r := admin.run("auth", "enforce"); r.code != 1 || !strings.Contains(r.stderr, "hactl cluster upgrade") {
-		t.Errorf("at feature level 1: %v", r)
-	}
-	legacy.ok("cluster", "upgrade", "--yes")
-	load.progresses("raising the feature level")
 
 	retired := swapToRoles(c, ca)
 	admin.ok("auth", "enforce") // the open connections still have the old certificates

@@ -6,7 +6,6 @@ package process
 
 import (
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -17,145 +16,56 @@ import (
 	"github.com/hastate/hastate/internal/state/feature"
 )
 
-// TestFeatureLevels runs the released binaries beside the new ones.
-func TestFeatureLevels(t *testing.T) {
-	release := buildRelease(t, release010)
-	t.Parallel() // after the build, which would starve the clusters of other tests
-	t.Run("rollback", func(t *testing.T) { testRollback(t, release010, release) })
-	t.Run("founders", func(t *testing.T) { testFounders(t, release) })
-}
-
-func TestRollbackTo020(t *testing.T) {
-	release := buildRelease(t, release020)
-	t.Parallel() // after the build
-	testRollback(t, release020, release)
-}
-
-// highest is the highest feature level as messages show it.
-var highest = fmt.Sprint(feature.Highest)
-
-// levelLine is the status line of a cluster whose nodes all run the new binary.
-func levelLine(level uint32) string {
-	return fmt.Sprintf("feature level: %d (supported: n1=%[2]d, n2=%[2]d, n3=%[2]d)", level, feature.Highest)
-}
-
-// testRollback upgrades a loaded cluster, rolls it back, upgrades it again and raises the level.
-func testRollback(t *testing.T, from release, release string) {
-	old := filepath.Join(release, "hanode")
-	u, level := &upgrade{from: from, release: release}, fmt.Sprint(from.level)
-	u.cluster = newCluster(t, options{models: true, program: old, nodeArgs: func(id string) []string {
-		return []string{
-			"--snapshot-interval", "200ms", "--snapshot-threshold", "50", "--snapshot-trailing", "20",
-			"--log-store", map[bool]string{true: "bolt", false: "segments"}[id == "n2"],
-		}
-	}})
+// TestRollback upgrades a loaded cluster and rolls it back twice: while a lost replica keeps it at
+// feature level 1, and after it has raised itself.
+func TestRollback(t *testing.T) {
+	u := startUpgrade(t, "--snapshot-interval", "200ms", "--snapshot-threshold", "50", "--snapshot-trailing", "20")
+	old := filepath.Join(u.release, "hanode")
 	n1, n2, n3 := u.hosts[0], u.hosts[1], u.hosts[2]
-	u.oldHactl("group", "set", "default", "--max-failovers", "0")
-	u.writer = start(t, proc.Spec{
-		Name:   "old client",
-		Path:   filepath.Join(release, "oldclient"),
-		Args:   u.endpoints(),
-		Output: &u.acks,
-	})
+	u.addLostReplica("n4")
 
+	// Failovers work without the raise, whichever version leads.
 	u.replace(hanodePath, syscall.SIGTERM, n1, n2)
-	u.takeOver(n3)
-	u.newHactl(n1, 1, "the leader n3 supports only level "+level, "cluster", "upgrade", "--yes")
-	u.takeOver(n1)
-	u.newHactl(n2, 1, "n3 supports only level "+level, "cluster", "upgrade", "--yes")
-	u.oldHactl("group", "set", "spare", "--drain", "1s", "--yes")
-	u.newHactl(n1, 0, "spare", "group", "delete", "spare", "--yes") // level 1 has it, whatever the versions
-
-	u.replace(hanodePath, syscall.SIGTERM, n3)
+	awaitStatus(t, "stays at feature level 1, because node n4 does not respond", n1, n2)
 	u.failOver(n3)
-	u.newHactl(n1, 0, "Nothing was changed", "cluster", "upgrade", "--dry-run")
-	u.awaitStatus(levelLine(from.level) + "\nhint:")
+	u.failOver(n1)
+	u.newHactl(n2, 1, "n4 is unreachable", "cluster", "upgrade", "--yes")
 	archive := filepath.Join(t.TempDir(), "archive.hasnap")
 	u.newHactl(n1, 0, "bytes", "snapshot", "save", archive)
 	u.oldHactl("snapshot", "inspect", archive)
-	u.newHactl(n1, 0, "FEATURE LEVEL  "+level, "snapshot", "inspect", archive)
+	u.newHactl(n1, 0, "FEATURE LEVEL  1", "snapshot", "inspect", archive)
+	u.awaitSnapshots()
+	u.replace(old, syscall.SIGKILL, n1) // the old binary replays the log of the new one
+
+	// The level rises once nothing is in the way.
+	u.replace(hanodePath, syscall.SIGTERM, n1, n3)
+	u.newHactl(n1, 0, "n4", "member", "remove", "n4", "--yes")
+	awaitStatus(t, levelLine(feature.Baseline), u.hosts...)
+	u.newHactl(n3, 0, "already at feature level 4", "cluster", "upgrade")
+	u.newHactl(n3, 0, "already at feature level 4", "cluster", "upgrade", "--dry-run")
+	u.failOver(n2)
 	u.awaitSnapshots()
 
-	u.replace(old, syscall.SIGKILL, n1) // the old binary replays the log of the new one
+	u.replace(old, syscall.SIGKILL, n1)
 	u.replace(old, syscall.SIGTERM, n2, n3)
 	u.awaitVersions(len(u.hosts))
 	u.failOver(n1)
-	u.awaitSnapshots()
-
-	u.replace(hanodePath, syscall.SIGTERM, u.hosts...)
-	u.takeOver(n1)
-	kill(t, n3.node)
-	u.newHactl(n2, 1, "n3 is unreachable", "cluster", "upgrade", "--yes")
-	u.startNode(n3)
-	u.awaitVersions(0)
-	u.newHactl(n2, 0, "from "+level+" to "+highest, "cluster", "upgrade", "--yes")
-	u.newHactl(n3, 0, "already at feature level "+highest, "cluster", "upgrade")
-	u.awaitStatus(levelLine(feature.Highest))
-	u.awaitSnapshots()
-
-	u.checkOldJoinerRefused(old)
-	u.checkOldBinaryRefusesData(old, n2)
-	u.checkOldBinaryRefusesData(old, n3)
-	u.awaitWrites()
-	send(t, u.writer, syscall.SIGTERM)
-	if code := ended(t, u.writer); code != 0 {
-		t.Fatalf("the old client exited with code %d:\n%s", code, u.writer.Tail())
-	}
 	u.checkWrites()
 
+	// A restore does not lower the level.
 	u.newHactl(n1, 0, "restored", "snapshot", "restore", "--yes", archive)
-	u.awaitStatus("feature level: " + highest + " ")
+	awaitStatus(t, levelLine(feature.Baseline), u.hosts...)
 }
 
-// testFounders checks the level at which a cluster starts, and that a restore does not change it.
-func testFounders(t *testing.T, release string) {
-	fresh := &upgrade{cluster: newCluster(t, options{})}
-	fresh.newHactl(fresh.hosts[2], 0, "already at feature level "+highest, "cluster", "upgrade")
-	newest := filepath.Join(t.TempDir(), "newest.hasnap")
-	fresh.newHactl(fresh.hosts[0], 0, "bytes", "snapshot", "save", newest)
-	fresh.newHactl(fresh.hosts[0], 0, "FEATURE LEVEL  "+highest, "snapshot", "inspect", newest)
-	kill(t, fresh.hosts[0].node, fresh.hosts[1].node, fresh.hosts[2].node)
-
-	// The same hosts without their data, and one of them on the release.
-	u := &upgrade{release: release, cluster: fresh.cluster}
-	n1, n3 := u.hosts[0], u.hosts[2]
-	n3.program = filepath.Join(release, "hanode")
-	for _, h := range u.hosts {
-		h.dir = t.TempDir()
-		u.startNode(h)
-	}
-	u.leader()
-	u.oldHactl("session", "put", "key", "kept")
-	u.oldHactl("snapshot", "inspect", newest)
-	eventually(t, "the write on n3", func() error {
-		if s, err := n3.status(t.Context()); err != nil || s.GetHeader().GetRevision() == 0 {
-			return fmt.Errorf("%v, %w", s, err)
-		}
-		return nil
-	})
-	kill(t, n3.node)
-	n3.program = hanodePath
-	u.startNode(n3)
-	u.awaitStatus(levelLine(feature.Level1))
-	u.newHactl(n1, 1, "hactl cluster upgrade", "snapshot", "restore", "--yes", newest)
-	u.newHactl(n1, 0, "kept", "session", "get", "key", "--value")
-	level1 := filepath.Join(t.TempDir(), "level1.hasnap")
-	u.newHactl(n1, 0, "bytes", "snapshot", "save", level1)
-	u.newHactl(n1, 0, "restored", "snapshot", "restore", "--yes", level1)
-	u.newHactl(n1, 0, "from 1 to "+highest, "cluster", "upgrade", "--yes")
-
-	// After a crash, the level may be only in the log. The old binary stops there.
-	kill(t, n3.node)
-	n3.program = filepath.Join(release, "hanode")
-	u.startNode(n3)
-	code, out := ended(t, n3.node), n3.node.Tail()
-	if code == 0 || !strings.Contains(out, "newer") || strings.Contains(out, "panic") {
-		t.Errorf("the old binary exited with code %d:\n%s", code, out)
-	}
-	n3.program = hanodePath
-	u.startNode(n3)
-	u.awaitStatus("feature level: " + highest + " ")
-	u.newHactl(n1, 0, "restored", "snapshot", "restore", "--yes", newest)
+// addLostReplica lets a replica of the release join, and kills it.
+func (u *upgrade) addLostReplica(id string) {
+	at := addresses(u.t, 2)
+	replica := start(u.t, proc.Spec{Name: id, Path: filepath.Join(u.release, "hanode"), Args: []string{
+		"run", "--node-id", id, "--data-dir", u.t.TempDir(), "--listen", at[0], "--http-listen", at[1],
+		"--replica", "--join", u.hosts[0].grpc,
+	}})
+	awaitStatus(u.t, id+"=4", u.hosts...)
+	kill(u.t, replica)
 }
 
 // replace restarts nodes one at a time with another binary. Each misses writes while it is down.
@@ -218,64 +128,4 @@ func (u *upgrade) newHactl(via *host, code int, want string, args ...string) {
 	if r.code != code || !strings.Contains(r.stdout+r.stderr, want) {
 		u.t.Fatalf("want exit code %d and %q: %v", code, want, r)
 	}
-}
-
-// awaitStatus waits until the status of every node contains a text.
-func (u *upgrade) awaitStatus(want string) {
-	u.t.Helper()
-	for _, h := range u.hosts {
-		eventually(u.t, fmt.Sprintf("%q in the status of %s", want, h.id), func() error {
-			r := runProgram(u.t, nil, hactlPath, "status", "--endpoints", h.grpc)
-			if r.code != 0 || !strings.Contains(r.stdout, want) {
-				return fmt.Errorf("%v", r)
-			}
-			return nil
-		})
-	}
-}
-
-func (u *upgrade) checkOldJoinerRefused(old string) {
-	refusal := fmt.Sprintf("node n4 supports only feature level %d, but the cluster is at level %d",
-		u.from.level, feature.Highest)
-	at := addresses(u.t, 3)
-	run := func(join string) *proc.Process {
-		return start(u.t, proc.Spec{Name: "old joiner", Path: old, Args: []string{
-			"run", "--node-id", "n4", "--data-dir", u.t.TempDir(), "--listen", at[0], "--http-listen", at[1], "--join",
-			join,
-		}})
-	}
-	joiner := run(u.hosts[0].grpc)
-	if code := ended(u.t, joiner); code == 0 || !strings.Contains(joiner.Tail(), refusal) {
-		u.t.Errorf("the old joiner exited with code %d:\n%s", code, joiner.Tail())
-	}
-	waiting := run(at[2]) // nothing listens there
-	eventually(u.t, "the refusal of member add", func() error {
-		if r := u.runOldHactl("member", "add", "n4", at[0]); r.code != 1 || !strings.Contains(r.stderr, refusal) {
-			return fmt.Errorf("%v", r)
-		}
-		return nil
-	})
-	kill(u.t, waiting)
-}
-
-// checkOldBinaryRefusesData also checks that the attempt does no harm.
-func (u *upgrade) checkOldBinaryRefusesData(old string, h *host) {
-	send(u.t, h.node, syscall.SIGTERM)
-	ended(u.t, h.node)
-	before, err := os.ReadFile(filepath.Join(h.dir, "state.db"))
-	if err != nil {
-		u.t.Fatal(err)
-	}
-	h.program = old
-	u.startNode(h)
-	code, out := ended(u.t, h.node), h.node.Tail()
-	if code == 0 || !strings.Contains(out, "state file has a newer format") || strings.Contains(out, "panic") {
-		u.t.Errorf("the old binary exited with code %d:\n%s", code, out)
-	}
-	if after, err := os.ReadFile(filepath.Join(h.dir, "state.db")); err != nil || string(after) != string(before) {
-		u.t.Errorf("the old binary changed the state file of %s: %v", h.id, err)
-	}
-	h.program = hanodePath
-	u.startNode(h)
-	u.awaitCaughtUp(h)
 }

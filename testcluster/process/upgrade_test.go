@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -21,38 +22,9 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// release is a version that every later one must be able to replace, one node at a time.
-type release struct {
-	commit, version string
-	level           uint32
-}
-
-var (
-	release010 = release{"59b1506", "v0.1.0", feature.Level1}
-	release020 = release{"493affa9", "v0.2.0", feature.Level2}
-	release030 = release{"a08b2259", "v0.3.0", feature.Level3}
-	release040 = release{"25488831", "v0.4.0", feature.Level3}
-	release050 = release{"0e034e0b", "v0.5.0", feature.Level3}
-	release060 = release{"31eb4679", "v0.6.0", feature.Level3}
-)
-
-// buildRelease builds hanode, hactl and testdata/oldclient from the source of the release, and
-// returns their directory. It needs the git history. The tests share each build, so call it before
-// t.Parallel.
-func buildRelease(t *testing.T, r release) string {
-	t.Helper()
-	dir, err := filepath.Abs("../../bin/_releases/" + r.commit) // ./... skips names with an underscore
-	if err != nil {
-		t.Fatal(err)
-	}
-	runBuild(t, "testdata/build-release.sh", dir, r.commit, r.version)
-	return filepath.Join(dir, "bin")
-}
-
 // upgrade is a cluster that started on the release, with the release's hactl and client.
 type upgrade struct {
 	*cluster
-	from    release
 	release string            // directory of the released programs
 	gates   map[string]string // addresses by node ID
 	acks    lockedBuffer      // output of the old client
@@ -61,43 +33,10 @@ type upgrade struct {
 
 // TestUpgrade replaces the nodes of a loaded cluster one at a time. In each mix of versions,
 // every node takes a turn as the leader and as the primary, every gate must answer, and a
-// failover must succeed.
-func TestUpgrade(t *testing.T) { testUpgrade(t, release010) }
-
-func TestUpgradeFrom020(t *testing.T) { testUpgrade(t, release020) }
-
-func TestUpgradeFrom030(t *testing.T) { testUpgrade(t, release030) }
-
-func TestUpgradeFrom040(t *testing.T) { testUpgrade(t, release040) }
-
-func TestUpgradeFrom050(t *testing.T) { testUpgrade(t, release050) }
-
-func TestUpgradeFrom060(t *testing.T) { testUpgrade(t, release060) }
-
-func testUpgrade(t *testing.T, from release) {
-	t.Helper()
-	u := &upgrade{from: from, release: buildRelease(t, from), gates: map[string]string{}}
-	t.Parallel() // after the build, which would starve the clusters of other tests
-	u.cluster = newCluster(t, options{
-		models:  true,
-		program: filepath.Join(u.release, "hanode"),
-		nodeArgs: func(id string) []string {
-			u.gates[id] = addresses(t, 1)[0]
-			return []string{
-				"--gate-listen",
-				u.gates[id],
-				"--log-store",
-				map[bool]string{true: "bolt", false: "segments"}[id == "n2"],
-			}
-		},
-	})
-	u.oldHactl("group", "set", "default", "--max-failovers", "0")
-	u.writer = start(t, proc.Spec{
-		Name:   "old client",
-		Path:   filepath.Join(u.release, "oldclient"),
-		Args:   u.endpoints(),
-		Output: &u.acks,
-	})
+// failover must succeed. The first new node has the old leader raise the feature level.
+func TestUpgrade(t *testing.T) {
+	u := startUpgrade(t)
+	u.takeOver(u.hosts[2])
 	u.awaitWrites()
 	completion := u.complete(u.hosts[0])
 	for i, h := range u.hosts {
@@ -110,6 +49,8 @@ func testUpgrade(t *testing.T, from release) {
 		h.program = hanodePath
 		u.startNode(h)
 		u.awaitVersions(len(u.hosts) - i - 1)
+		awaitStatus(t, levelLine(feature.Baseline), u.hosts...)
+		u.awaitCodes()
 		for _, next := range u.hosts {
 			u.takeOver(next)
 			u.awaitWrites()
@@ -122,12 +63,65 @@ func testUpgrade(t *testing.T, from release) {
 		}
 		u.failOver(h)
 	}
-	send(t, u.writer, syscall.SIGTERM)
-	if code := ended(t, u.writer); code != 0 {
-		t.Fatalf("the old client exited with code %d:\n%s", code, u.writer.Tail())
-	}
 	u.checkWrites()
 	u.checkOldHactl()
+}
+
+// startUpgrade starts a loaded cluster of the last release at feature level 1. It calls t.Parallel.
+func startUpgrade(t *testing.T, nodeArgs ...string) *upgrade {
+	u := &upgrade{release: buildRelease(t, lastRelease), gates: map[string]string{}}
+	t.Parallel() // after the build, which would starve the clusters of other tests
+	u.cluster = newCluster(t, options{
+		models:  true,
+		program: filepath.Join(u.release, "hanode"),
+		dirs:    level1Dirs(t),
+		nodeArgs: func(id string) []string {
+			u.gates[id] = addresses(t, 1)[0]
+			return append([]string{"--gate-listen", u.gates[id]}, nodeArgs...)
+		},
+	})
+	awaitStatus(t, levelLine(feature.Level1), u.hosts...)
+	u.oldHactl("group", "set", "default", "--max-failovers", "0")
+	u.writer = start(t, proc.Spec{
+		Name:   "old client",
+		Path:   filepath.Join(u.release, "oldclient"),
+		Args:   u.endpoints(),
+		Output: &u.acks,
+	})
+	return u
+}
+
+// levelLine is the status line of a cluster of three.
+func levelLine(level uint32) string {
+	return fmt.Sprintf("feature level: %d (supported: n1=%[2]d, n2=%[2]d, n3=%[2]d)", level, feature.Highest)
+}
+
+// awaitStatus waits until the status of each host contains a text.
+func awaitStatus(t *testing.T, want string, hosts ...*host) {
+	t.Helper()
+	for _, h := range hosts {
+		eventually(t, fmt.Sprintf("%q in the status of %s", want, h.id), func() error {
+			r := runProgram(t, nil, hactlPath, "status", "--endpoints", h.grpc)
+			if r.code != 0 || !strings.Contains(r.stdout, want) {
+				return fmt.Errorf("%v", r)
+			}
+			return nil
+		})
+	}
+}
+
+// awaitCodes waits until every node has written its instance's record with a code.
+func (u *upgrade) awaitCodes() {
+	eventually(u.t, "a code in every record", func() error {
+		s, err := u.hosts[0].status(u.t.Context())
+		if err != nil {
+			return err
+		}
+		if slices.ContainsFunc(s.GetInstances(), func(in *pb.Instance) bool { return in.Code == nil }) {
+			return fmt.Errorf("the records are %v", s.GetInstances())
+		}
+		return nil
+	})
 }
 
 func (u *upgrade) runOldHactl(args ...string) result {
@@ -150,7 +144,7 @@ func (u *upgrade) awaitVersions(old int) {
 	eventually(u.t, fmt.Sprintf("%d nodes on the release", old), func() error {
 		r := u.runOldHactl("member", "list", "-o", "json")
 		versions := gjson.Get(r.stdout, "members.#(reachable==true)#.version")
-		if len(versions.Array()) != len(u.hosts) || strings.Count(versions.Raw, `"`+u.from.version+`"`) != old {
+		if len(versions.Array()) != len(u.hosts) || strings.Count(versions.Raw, `"`+lastRelease.version+`"`) != old {
 			return fmt.Errorf("%v", r)
 		}
 		return nil
@@ -227,8 +221,13 @@ func (u *upgrade) complete(h *host) string {
 	return text.String()
 }
 
-// checkWrites checks that each node's own copy holds exactly the acknowledged appends.
+// checkWrites stops the old client, and checks that each node's own copy holds exactly the
+// acknowledged appends.
 func (u *upgrade) checkWrites() {
+	send(u.t, u.writer, syscall.SIGTERM)
+	if code := ended(u.t, u.writer); code != 0 {
+		u.t.Fatalf("the old client exited with code %d:\n%s", code, u.writer.Tail())
+	}
 	want, appends := map[string]string{}, 0
 	for line := range strings.Lines(u.acks.String()) {
 		var id, data string

@@ -297,7 +297,8 @@ func (c *cluster) addSpares() {
 			NodeID: p.name, Group: p.group, Instance: p, Process: p, View: p.observer.View,
 			Join: func() { p.setJoined(true) }, Drain: p.drain, Logger: c.logger(p.name),
 		})
-		memory := spare.GuessMemory(p, c.spares.start)
+		memory := spare.FirstMemory()
+		memory.Starts.ColdStart = c.spares.start
 		if c.spares.sleeps { // its trials have passed
 			p.runs = true
 			memory.Starts.WakeUp = wakeTime

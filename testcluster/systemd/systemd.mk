@@ -2,14 +2,10 @@
 # The Makefile's targets for the tests on hosts with real systemd. They need root on Debian.
 
 HOST_IMAGE ?= $(TOOLS)/host-image
-PREVIOUS_RELEASE := a08b2259
-# The first release with a fleet file.
-FLEET_RELEASE := 25488831
-# The last release whose hosts keep no copy of the directory.
-TEAM_RELEASE := 31eb4679
+PREVIOUS_PACKAGE := $(TOOLS)/hastate-d5ded299.deb
 PACKAGE = GORELEASER=$(TOOLS)/goreleaser testcluster/systemd/package.sh
 PRODUCTION_TEST = go test -count=1 -tags process -timeout 3h -v ./testcluster/process
-PRODUCTION_ARGS = -args -host-image '$(abspath $(HOST_IMAGE))' -package $(TOOLS)/hastate.deb -fleet-package $(TOOLS)/hastate-$(FLEET_RELEASE).deb -team-package $(TOOLS)/hastate-$(TEAM_RELEASE).deb
+PRODUCTION_ARGS = -args -host-image '$(abspath $(HOST_IMAGE))' -package $(TOOLS)/hastate.deb -previous-package $(PREVIOUS_PACKAGE)
 .PHONY: host-image production-package test-production test-production-quick test-apply test-apply-spare test-across test-team test-recipes
 test-production: export PATH := $(TOOLS)/nodejs/bin:$(PATH)
 
@@ -26,7 +22,7 @@ $(TOOLS)/hastate-%.deb: | $(TOOLS)/goreleaser-$(GORELEASER_VERSION)
 test-production-quick: host-image production-package ## as root: install, reload, reboot and purge on real systemd, with a fake model server
 	$(PRODUCTION_TEST) -run '^TestProduction_Install$$' $(PRODUCTION_ARGS)
 
-test-apply: host-image production-package $(TOOLS)/hastate-$(FLEET_RELEASE).deb ## as root: every kind of change by hactl apply under load, and interrupted; RUN=Changes
+test-apply: host-image production-package $(PREVIOUS_PACKAGE) ## as root: every kind of change by hactl apply under load, and interrupted; RUN=Changes
 	$(PRODUCTION_TEST) -run '^TestProduction_Apply$(RUN)' $(PRODUCTION_ARGS)
 
 test-apply-spare: host-image production-package ## as root: change the command of a model's only llama-server under load, with a spare; LLAMA_SERVER
@@ -37,7 +33,7 @@ test-across: host-image production-package ## as root: servers across hosts in r
 	@vllm=$$($(call server_env,vllm,$(VLLM_ENV))) && sglang=$$($(call server_env,sglang,$(SGLANG_ENV))) && \
 		$(PRODUCTION_TEST) -run '^TestRanksOnHosts_$(RUN)' $(PRODUCTION_ARGS) -vllm-env "$$vllm" -sglang-env "$$sglang"
 
-test-team: host-image production-package $(TOOLS)/hastate-$(TEAM_RELEASE).deb ## as root: operators take turns and lock others out, and certificates are renewed and expire, under load; RUN=Renews
+test-team: host-image production-package $(PREVIOUS_PACKAGE) ## as root: operators take turns and lock others out, and certificates are renewed and expire, under load; RUN=Renews
 	$(PRODUCTION_TEST) -run '^TestProduction_Team$(RUN)' $(PRODUCTION_ARGS)
 
 test-recipes: host-image production-package ## as root: the files and commands of docs/recipes, with real servers; RUN=python-model
@@ -47,8 +43,8 @@ test-recipes: host-image production-package ## as root: the files and commands o
 		$(PRODUCTION_TEST) -run '^TestRecipes$$/$(RUN)' $(PRODUCTION_ARGS) -llama-server "$$llama" -whisper-server "$$whisper" -speech "$$speech" \
 		-ollama "$$ollama" -litellm "$$litellm"
 
-test-production: host-image production-package $(TOOLS)/hastate-$(FLEET_RELEASE).deb $(TOOLS)/hastate-$(PREVIOUS_RELEASE).deb $(TOOLS)/hastate-$(TEAM_RELEASE).deb testcluster/clients/node_modules/.package-lock.json ## the same, docs/production.md and upgrades with real servers; RUN=Servers/ollama, VLLM_ENV
+test-production: host-image production-package $(PREVIOUS_PACKAGE) testcluster/clients/node_modules/.package-lock.json ## the same, docs/production.md and upgrades with real servers; RUN=Servers/ollama, VLLM_ENV
 	@llama='$(LLAMA_SERVER)' ollama='$(OLLAMA)'; \
 		llama=$${llama:-$$(scripts/model-server.sh llama-server)} && ollama=$${ollama:-$$(scripts/model-server.sh ollama)} && \
-		vllm=$$($(call server_env,vllm,$(VLLM_ENV))) && $(PRODUCTION_TEST) -run '^TestProduction_$(RUN)' $(PRODUCTION_ARGS) -previous-package $(TOOLS)/hastate-$(PREVIOUS_RELEASE).deb \
+		vllm=$$($(call server_env,vllm,$(VLLM_ENV))) && $(PRODUCTION_TEST) -run '^TestProduction_$(RUN)' $(PRODUCTION_ARGS) \
 		-nodejs "$$(command -v node)" -llama-server "$$llama" -ollama "$$ollama" -vllm-env "$$vllm"

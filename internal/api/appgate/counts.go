@@ -51,7 +51,7 @@ func (s *Server) count(from *pb.AppGateStatus, req *peerpb.ReportAppGateRequest)
 		return
 	}
 	s.mu.Lock()
-	isNew := req.GetSequence() == 0 || s.counted.add(reportID{from.GetCertificateId(), from.GetId(), req.GetSequence()})
+	isNew := s.counted.add(reportID{from.GetCertificateId(), from.GetId(), req.GetSequence()})
 	s.mu.Unlock()
 	if !isNew {
 		return

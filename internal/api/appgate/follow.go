@@ -23,6 +23,7 @@ import (
 	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/state/feature"
 )
 
 const (
@@ -205,12 +206,8 @@ func (f *follower) watch(ctx context.Context, m *member, w *watcher) error {
 
 func explain(err error) error {
 	switch s := status.Convert(err); {
-	case s.Code() == codes.Unimplemented,
-		s.Code() == codes.PermissionDenied && strings.Contains(s.Message(), `unknown role "gate"`):
-		return fmt.Errorf(
-			"%w: it runs hastate 0.3.0 or older, which does not support application gates: upgrade the cluster",
-			errRefused,
-		)
+	case s.Code() == codes.Unimplemented:
+		return fmt.Errorf("%w: %w", errRefused, feature.RefuseOlder("it"))
 	case s.Code() == codes.PermissionDenied:
 		return fmt.Errorf("%w: %s", errRefused, s.Message())
 	case strings.Contains(s.Message(), "tls: ") || strings.Contains(s.Message(), "x509: "):

@@ -26,6 +26,7 @@ import (
 	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/gate/traffic"
 	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -185,10 +186,14 @@ func (s *Server) ReportAppGate(
 		status.CertificateExpiresUnixMs = expires.UnixMilli()
 	}
 
-	s.count(status, req)
+	// An older gate is listed too, so that status can warn of it.
 	if !req.GetResent() {
 		s.record(status, req.GetStopped())
 	}
+	if err := feature.CheckVersion("this gate", status.GetVersion()); err != nil {
+		return nil, fmt.Errorf("%w: %w", hastate.ErrPrecondition, err)
+	}
+	s.count(status, req)
 	return &peerpb.ReportAppGateResponse{}, nil
 }
 

@@ -3,6 +3,7 @@
 package appgate
 
 import (
+	"errors"
 	"fmt"
 	"sync/atomic"
 	"testing"
@@ -12,6 +13,8 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/state/feature"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 func TestGetRoutes_BuildsFewTablesAndMissesNoChange(t *testing.T) {
@@ -61,4 +64,14 @@ func TestGetRoutes_BuildsFewTablesAndMissesNoChange(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestReportAppGate_RefusesButListsAnOlderGate(t *testing.T) {
+	var server Server
+	_, err := server.ReportAppGate(t.Context(), &peerpb.ReportAppGateRequest{
+		Gate: &pb.AppGateStatus{Id: "a", Version: "v0.6.0"},
+	})
+	if !errors.Is(err, feature.ErrOlderPeer) || len(server.List()) != 1 {
+		t.Errorf("got %v, and the list %v", err, server.List())
+	}
 }

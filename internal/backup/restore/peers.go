@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
@@ -101,10 +100,7 @@ func (r *Restorer) catalog(ctx context.Context, founders map[string]pb.BackupPee
 	}
 	for _, id := range slices.Sorted(maps.Keys(founders)) {
 		resp, err := founders[id].ListStores(ctx, &pb.ListStoresRequest{}, grpc.MaxCallRecvMsgSize(maxListBytes))
-		if status.Code(err) == codes.Unimplemented {
-			r.Logger.Warn("a founder runs an older version, so backups that only it can read are not considered",
-				"founder", id)
-		} else if err != nil {
+		if err != nil {
 			return nil, fmt.Errorf("list the backups of founder %s: %s", id, status.Convert(err).Message())
 		}
 		for _, s := range resp.GetStores() {

@@ -80,10 +80,10 @@ func (r roster) hasVoter(id string) bool { return slices.Contains(r.voters, id) 
 // Hubs returns the nodes that tell this one about the rest of a large cluster: the other voters,
 // and for a replica that reaches none of them, the stand-ins. A replica gets only those that
 // respond, if any do. ok is false if this node must ask every member itself, because the cluster is
-// small or its voters are too old to relay. votes is whether this node is a voter.
+// small. votes is whether this node is a voter.
 func (d *Discovery) Hubs() (ids []string, votes, ok bool) {
 	nodes := d.roster()
-	ids, ok = d.hubs(nodes)
+	ids = d.hubs(nodes)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	silent := func(id string) bool { return time.Since(d.peers[id].reachedAt) > heardWithin }
@@ -91,15 +91,14 @@ func (d *Discovery) Hubs() (ids []string, votes, ok bool) {
 	if nodes.isSpoke() && len(heard) > 0 {
 		ids = heard
 	}
-	return ids, nodes.isVoter, ok
+	return ids, nodes.isVoter, nodes.star
 }
 
 // hubs returns the nodes that tell this one about the rest of a star, whether they respond or not:
-// the other voters, plus the stand-ins for a spoke that reaches no voter. ok is false if this node
-// must ask every member itself.
-func (d *Discovery) hubs(nodes roster) (ids []string, ok bool) {
+// the other voters, plus the stand-ins for a spoke that reaches no voter.
+func (d *Discovery) hubs(nodes roster) []string {
 	if !nodes.isSpoke() {
-		return nodes.voters, nodes.star
+		return nodes.voters
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -107,28 +106,18 @@ func (d *Discovery) hubs(nodes roster) (ids []string, ok bool) {
 		d.spokeSince = time.Now()
 	}
 
-	// Look for a voter that has responded lately, and is new enough to serve a directory. A
-	// greeting from the voter does not count, because only responses carry the directory.
-	voterResponds := false
-	for _, id := range nodes.voters {
-		voter := d.peers[id]
-		if time.Since(voter.reachedAt) > heardWithin {
-			continue
-		}
-		if voter.readsDirectory {
-			return nodes.voters, true
-		}
-		voterResponds = true
-	}
-	if voterResponds {
-		return nodes.voters, false // those that respond are too old to serve a directory
+	// Look for a voter that has responded lately. A greeting from the voter does not count, because
+	// only responses carry the directory.
+	responds := func(id string) bool { return time.Since(d.peers[id].reachedAt) <= heardWithin }
+	if slices.ContainsFunc(nodes.voters, responds) {
+		return nodes.voters
 	}
 
 	// No voter responds. Add the stand-ins, but first give the voters time to respond.
 	if time.Since(d.spokeSince) <= heardWithin {
-		return nodes.voters, true
+		return nodes.voters
 	}
-	return slices.Concat(nodes.voters, d.chooseStandIns(nodes)), true
+	return slices.Concat(nodes.voters, d.chooseStandIns(nodes))
 }
 
 // chooseStandIns returns the first replicas that have not failed lately, in an order that is the
@@ -197,13 +186,13 @@ func (d *Discovery) noteStandIn(id string, responded bool) {
 }
 
 // maySkipGreeting reports whether a regular round may leave a node out. A voter in a star skips a
-// replica that reads directories and keeps greeting it, except once in greetBackEvery.
+// replica that keeps greeting it, except once in greetBackEvery.
 func (d *Discovery) maySkipGreeting(nodes roster, id string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	peer := d.peers[id]
 	hubToSpoke := nodes.star && nodes.isVoter && !nodes.hasVoter(id)
-	if !hubToSpoke || !peer.readsDirectory {
+	if !hubToSpoke {
 		return false
 	}
 	return time.Since(peer.heardAt) <= heardWithin && time.Since(peer.reachedAt) < greetBackEvery
@@ -221,21 +210,9 @@ func (d *Discovery) reachedLately(nodes roster, id string) bool {
 // contacts returns the nodes that this one greets, and those of them that it asks for their
 // directory.
 func (d *Discovery) contacts(nodes roster) (ids, hubs []string) {
-	hubs, ok := d.hubs(nodes)
-	if !ok || nodes.isVoter {
-		// Only a spoke with usable hubs can do without greeting every member.
+	if !nodes.isSpoke() {
 		return nodes.all(), nil
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	ids = slices.Clone(hubs)
-	for _, id := range nodes.replicas {
-		// A replica that is too old to read a directory learns of this node's gate in no other way.
-		peer := d.peers[id]
-		needsGreeting := !peer.readsDirectory && time.Since(peer.heardAt) <= 2*heardWithin
-		if needsGreeting && !slices.Contains(hubs, id) {
-			ids = append(ids, id)
-		}
-	}
-	return ids, hubs
+	hubs = d.hubs(nodes)
+	return hubs, hubs
 }

@@ -25,7 +25,6 @@ type entry struct {
 	admission       uint64
 	level           uint32
 	roleCertificate bool
-	readsDirectory  bool
 	gate            gateEntry
 }
 
@@ -46,7 +45,6 @@ func entryOf(peer greeting) entry {
 		admission:       peer.GetAdmission(),
 		level:           peer.GetFeatureLevel(),
 		roleCertificate: peer.GetRoleCertificate(),
-		readsDirectory:  peer.GetReadsDirectory(),
 	}
 	if req, ok := peer.(*peerpb.HelloRequest); ok {
 		info.gate = gateEntry{
@@ -69,7 +67,7 @@ func (e entry) hello() *peerpb.HelloRequest {
 		Admission:       e.admission,
 		FeatureLevel:    e.level,
 		RoleCertificate: e.roleCertificate,
-		ReadsDirectory:  e.readsDirectory,
+		ReadsDirectory:  true,
 	}
 	if e.gate.address != "" {
 		req.Gate = &peerpb.Gate{

@@ -3,7 +3,6 @@
 package discovery
 
 import (
-	"slices"
 	"testing"
 	"time"
 
@@ -11,6 +10,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/state/feature"
 	"github.com/hastate/hastate/transport"
 )
 
@@ -33,7 +33,7 @@ func TestHello_OnlyMembersGetTheDirectory(t *testing.T) {
 		)
 		reply, err := n.Hello(
 			metadata.NewIncomingContext(t.Context(), md),
-			&peerpb.HelloRequest{NodeId: c.from, ClusterId: c.cluster, BootId: "b", WantDirectory: true},
+			&peerpb.HelloRequest{FeatureLevel: feature.Highest, NodeId: c.from, ClusterId: c.cluster, BootId: "b", WantDirectory: true},
 		)
 		if err != nil || (reply.GetDirectory() != nil) != c.gets {
 			t.Errorf("%+v: %v, %v", c, reply.GetDirectory(), err)
@@ -41,33 +41,11 @@ func TestHello_OnlyMembersGetTheDirectory(t *testing.T) {
 	}
 }
 
-// Release 0.4.0 neither serves nor reads a directory.
-func TestContacts_WithOlderNodes(t *testing.T) {
-	r := roster{voters: []string{"v1", "v2"}, replicas: []string{"r1", "r2", "r3", "r4", "r5"}, star: true}
-	for _, c := range []struct{ old, want []string }{
-		{nil, r.voters},
-		{[]string{"v1", "r3"}, []string{"v1", "v2", "r3"}},
-		{r.voters, r.all()},
-	} {
-		d := &Discovery{peers: map[string]peerState{}}
-		for _, id := range r.all() {
-			d.peers[id] = peerState{
-				entry:     entry{readsDirectory: !slices.Contains(c.old, id)},
-				heardAt:   time.Now().Add(time.Hour),
-				reachedAt: time.Now().Add(time.Hour),
-			}
-		}
-		if got, _ := d.contacts(r); !slices.Equal(got, c.want) {
-			t.Errorf("with old nodes %q, a replica greets %q, want %q", c.old, got, c.want)
-		}
-	}
-}
-
 func TestHubs_StandInForVotersThatOnlyGreet(t *testing.T) {
 	r := roster{voters: []string{"v1"}, replicas: []string{"r1", "r2", "r3", "r4", "r5"}, star: true}
-	greets := peerState{entry: entry{readsDirectory: true}, heardAt: time.Now().Add(time.Hour)}
+	greets := peerState{heardAt: time.Now().Add(time.Hour)}
 	d := &Discovery{peers: map[string]peerState{"v1": greets}, spokeSince: time.Now().Add(-time.Hour)}
-	if got, ok := d.hubs(r); !ok || len(got) <= len(r.voters) {
-		t.Errorf("the hubs are %q (%t), want stand-ins too", got, ok)
+	if got := d.hubs(r); len(got) <= len(r.voters) {
+		t.Errorf("the hubs are %q, want stand-ins too", got)
 	}
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/consensus/raftnode"
 	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/state/feature"
 	"github.com/hastate/hastate/internal/storage/datadir"
 )
 
@@ -28,11 +29,16 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 type peerThat struct {
 	peerpb.UnimplementedPeerServiceServer
 	id, cluster string
+	older       bool
 	join        func() (*peerpb.JoinResponse, error)
 }
 
 func (p peerThat) Hello(context.Context, *peerpb.HelloRequest) (*peerpb.HelloResponse, error) {
-	return &peerpb.HelloResponse{NodeId: p.id, BootId: "b", ClusterId: p.cluster, HasState: p.cluster != ""}, nil
+	reply := &peerpb.HelloResponse{NodeId: p.id, BootId: "b", ClusterId: p.cluster, HasState: p.cluster != ""}
+	if !p.older {
+		reply.FeatureLevel = feature.Highest
+	}
+	return reply, nil
 }
 
 func (p peerThat) Join(context.Context, *peerpb.JoinRequest) (*peerpb.JoinResponse, error) {

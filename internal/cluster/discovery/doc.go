@@ -30,6 +30,9 @@
 // peer objects to its ID or its data, it is suspended instead of exiting, because the peer may be
 // wrong. So is a node that a recovery has left out (former_members.go).
 //
+// A peer that is too old is refused: Hello stops or suspends it, a node without data waits for its
+// upgrade, and a node that is being upgraded does not start beside it (older_members.go).
+//
 // # Staying in touch
 //
 // Exchange greets the node's contacts once a second. In a small cluster those are all members. With

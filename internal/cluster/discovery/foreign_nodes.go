@@ -5,7 +5,6 @@ package discovery
 import (
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"sync"
 
@@ -86,9 +85,6 @@ func refuseForeign(cluster string, why error) error {
 	return refusal.Err()
 }
 
-// foreignRefusal matches that refusal from releases up to 0.6.0, which send no detail.
-var foreignRefusal = regexp.MustCompile(`belongs to cluster \S+, this is cluster ([^\s:]+)`)
-
 // foreignClusterIn returns the cluster of a node that has refused a Hello as another cluster's.
 func foreignClusterIn(err error) (string, bool) {
 	if status.Code(err) != codes.FailedPrecondition {
@@ -99,11 +95,7 @@ func foreignClusterIn(err error) (string, bool) {
 			return header.GetClusterId(), true
 		}
 	}
-	match := foreignRefusal.FindStringSubmatch(status.Convert(err).Message())
-	if match == nil {
-		return "", false
-	}
-	return match[1], true
+	return "", false
 }
 
 // noteForeignAt reports that an address at which this node expects a peer leads to another cluster.

@@ -16,7 +16,6 @@ func TestForeignClusterIn(t *testing.T) {
 		want string
 	}{
 		"any wording":     {refuseForeign("b", refusal("go away")), "b"},
-		"release 0.6.0":   {refusal(`node "n1" belongs to cluster a, this is cluster b: correct its join list`), "b"},
 		"another refusal": {refusal("go away"), ""},
 	} {
 		if got, ok := foreignClusterIn(hastate.ToStatus(c.err)); got != c.want || ok != (c.want != "") {

@@ -32,7 +32,6 @@ type greeting interface {
 	GetGeneration() uint64
 	GetRecovered() uint64
 	GetBootstrapExpect() uint32
-	GetReadsDirectory() bool
 }
 
 // acceptGreeting stores a node's greeting and reports true, unless the node is not trusted.
@@ -85,6 +84,10 @@ func (d *Discovery) Hello(ctx context.Context, req *peerpb.HelloRequest) (*peerp
 			Generation: me.GetGeneration(),
 			Recovered:  me.GetRecovered(),
 		}, nil
+	}
+	if err := feature.CheckNode(req.GetNodeId(), req.GetFeatureLevel()); err != nil {
+		// This code stops a node without data, and suspends a member.
+		return nil, status.Error(codes.AlreadyExists, err.Error())
 	}
 	isDuplicate := req.GetNodeId() == d.cfg.NodeID && req.GetBootId() != d.bootID
 	if isDuplicate {

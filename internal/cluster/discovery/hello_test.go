@@ -15,6 +15,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/state/feature"
 	"github.com/hastate/hastate/internal/status/problem"
 	"github.com/hastate/hastate/internal/storage/datadir"
 	"github.com/hastate/hastate/internal/testutil/wait"
@@ -65,7 +66,7 @@ func TestHello_OfAStranger(t *testing.T) {
 		t.Helper()
 		_, err := n.Hello(
 			t.Context(),
-			&peerpb.HelloRequest{NodeId: id, Address: address, ClusterId: cluster, BootId: "b"},
+			&peerpb.HelloRequest{FeatureLevel: feature.Highest, NodeId: id, Address: address, ClusterId: cluster, BootId: "b"},
 		)
 		if err != nil {
 			t.Fatal(err)
@@ -101,7 +102,7 @@ func TestHello_OfItsTwin(t *testing.T) {
 	for cluster, want := range map[string]codes.Code{"": codes.AlreadyExists, "c1": codes.Unavailable} {
 		_, err := n.Hello(
 			t.Context(),
-			&peerpb.HelloRequest{NodeId: n.cfg.NodeID, Address: "twin:1", ClusterId: cluster, BootId: "b"},
+			&peerpb.HelloRequest{FeatureLevel: feature.Highest, NodeId: n.cfg.NodeID, Address: "twin:1", ClusterId: cluster, BootId: "b"},
 		)
 		if got := status.Code(hastate.ToStatus(err)); got != want {
 			t.Errorf("one of cluster %q is told %v, want %v: %v", cluster, got, want, err)
@@ -115,7 +116,7 @@ func TestHello_OfANamesake(t *testing.T) {
 	n := inCluster(t)
 	_, err := n.Hello(
 		t.Context(),
-		&peerpb.HelloRequest{NodeId: n.cfg.NodeID, Address: "there:1", ClusterId: "another", BootId: "b"},
+		&peerpb.HelloRequest{FeatureLevel: feature.Highest, NodeId: n.cfg.NodeID, Address: "there:1", ClusterId: "another", BootId: "b"},
 	)
 	if got := status.Code(hastate.ToStatus(err)); got != codes.FailedPrecondition {
 		t.Errorf("it is told %v: %v", got, err)
@@ -160,12 +161,13 @@ func (n testNode) heard(t *testing.T, id, address string, admission uint64) (*pe
 	return n.Hello(
 		t.Context(),
 		&peerpb.HelloRequest{
-			NodeId:    id,
-			Address:   address,
-			ClusterId: n.identity.ClusterID(),
-			BootId:    "b",
-			Admission: admission,
-			Profile:   "wan",
+			FeatureLevel: feature.Highest,
+			NodeId:       id,
+			Address:      address,
+			ClusterId:    n.identity.ClusterID(),
+			BootId:       "b",
+			Admission:    admission,
+			Profile:      "wan",
 		},
 	)
 }
@@ -192,7 +194,7 @@ func TestLearn_NoRoom(t *testing.T) {
 	for i := range datadir.MaxAddresses + 1 {
 		_, err := n.Hello(
 			t.Context(),
-			&peerpb.HelloRequest{NodeId: fmt.Sprintf("x%d", i), Address: "x:1", BootId: "b", BootstrapExpect: 3},
+			&peerpb.HelloRequest{FeatureLevel: feature.Highest, NodeId: fmt.Sprintf("x%d", i), Address: "x:1", BootId: "b", BootstrapExpect: 3},
 		)
 		if err != nil {
 			t.Fatal(err)
@@ -210,7 +212,7 @@ func TestHello_FoundersRememberFewWaitingNodes(t *testing.T) {
 	for i := range 2 * maxSurveyAddresses {
 		_, err := n.Hello(
 			t.Context(),
-			&peerpb.HelloRequest{NodeId: fmt.Sprintf("x%d", i), Address: "x:1", BootId: "b"},
+			&peerpb.HelloRequest{FeatureLevel: feature.Highest, NodeId: fmt.Sprintf("x%d", i), Address: "x:1", BootId: "b"},
 		)
 		if err != nil {
 			t.Fatal(err)
@@ -321,7 +323,7 @@ func TestFollowMembers_ForgetsStrangers(t *testing.T) {
 	if _, err := n.identity.Learn("n9", "n9:1", 0); err != nil {
 		t.Fatal(err)
 	}
-	n.notePeer(&peerpb.HelloRequest{NodeId: "n9"})
+	n.notePeer(&peerpb.HelloRequest{FeatureLevel: feature.Highest, NodeId: "n9"})
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- n.FollowMembers(ctx) }()
@@ -344,6 +346,7 @@ func TestHello_WithOlderData(t *testing.T) {
 	n := inCluster(t)
 	hello := func(boot string, applied, last, admission uint64) error {
 		_, err := n.Hello(t.Context(), &peerpb.HelloRequest{
+			FeatureLevel: feature.Highest,
 			NodeId:       "n2",
 			Address:      "n2:1",
 			ClusterId:    n.identity.ClusterID(),

@@ -115,6 +115,9 @@ func (d *Discovery) enterOnce(ctx context.Context, round int) (string, error) {
 	if result.conflict != nil {
 		return "", fmt.Errorf("%w: %s", hastate.ErrAlreadyExists, result.conflict.reason)
 	}
+	if result.older != nil {
+		return result.older.Error(), nil
+	}
 	if len(result.joinClusters) > 1 {
 		return fmt.Sprintf(
 			"the join addresses %q belong to different clusters: leave only those of one cluster in --join",

@@ -42,8 +42,7 @@ func (d *Discovery) CheckRestored() error {
 }
 
 // mayBootstrapWith reports whether this node may count a peer as a founder, and notes whether the
-// peer restores a backup. A node that restores must not count one that does not: a peer of release
-// 0.1.0 would not notice the difference, and start empty.
+// peer restores a backup. A node that restores must not count one that does not.
 func (d *Discovery) mayBootstrapWith(peer *peerpb.HelloResponse) bool {
 	if peer.GetRestores() {
 		d.peerRestores.Store(true)
@@ -80,11 +79,10 @@ func (d *Discovery) bootstrapRestored(
 	ids []string,
 	answers map[string]*peerpb.HelloResponse,
 ) (string, error) {
-	// Connect to the other founders. The cluster starts at the lowest feature level of any of them.
-	first := &pb.InitCluster{ClusterId: cmp.Or(d.identity.ClusterID(), newClusterID()), FeatureLevel: feature.Highest}
+	// Connect to the other founders.
+	first := &pb.InitCluster{ClusterId: cmp.Or(d.identity.ClusterID(), newClusterID()), FeatureLevel: feature.Baseline}
 	founders := map[string]pb.BackupPeerServiceClient{}
 	for _, id := range ids[1:] { // this node is the first
-		first.FeatureLevel = min(first.GetFeatureLevel(), feature.Of(answers[id].GetFeatureLevel()))
 		conn, err := d.dialNode(id, answers[id].GetAddress())
 		if err != nil {
 			return "", err

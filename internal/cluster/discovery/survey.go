@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/state/feature"
 )
 
 // response is the outcome of a Hello to one endpoint.
@@ -34,6 +35,8 @@ type survey struct {
 	troubles []string
 	// conflict is the first claim that another process is the rightful node with this ID.
 	conflict *conflict
+	// older is the refusal of a node that has responded but is too old, or nil.
+	older error
 }
 
 // trouble lists the addresses that gave no usable answer, as the end of a message.
@@ -103,7 +106,7 @@ func (d *Discovery) memberAddresses() (addresses []string) {
 		return slices.Concat(knownSorted, recordedSorted)
 	}
 
-	ids, _ := d.hubs(nodes)
+	ids := d.hubs(nodes)
 	if nodes.isVoter {
 		// A survey may not reach all replicas, so each one takes them in another order.
 		replicas := nodes.replicas
@@ -133,6 +136,10 @@ func (d *Discovery) addResponse(result *survey, resp response) (bool, error) {
 	}
 
 	reply := resp.hello
+	if err := feature.CheckNode(reply.GetNodeId(), reply.GetFeatureLevel()); err != nil {
+		result.older = err
+		return false, nil
+	}
 	result.answers[reply.GetNodeId()] = reply
 	d.existing.note(reply.GetNodeId(), reply.GetClusterId(), reply.GetHasState())
 	if err := d.countFounder(reply); err != nil {
@@ -231,17 +238,5 @@ func (d *Discovery) hello(ctx context.Context, conn *grpc.ClientConn) (*peerpb.H
 	return hello, err
 }
 
-// discardAdvice is how release 0.1.0 starts to tell a peer to delete its data.
-var discardAdvice = []string{
-	": correct its join list, or empty", ": empty its data folder", ": empty the data folder",
-	": remove the node, empty the folder",
-}
-
-// remoteText is the message of a peer's error without any advice to delete data.
-func remoteText(err error) string {
-	text := status.Convert(err).Message()
-	for _, advice := range discardAdvice {
-		text, _, _ = strings.Cut(text, advice)
-	}
-	return text
-}
+// remoteText is the message of a peer's error.
+func remoteText(err error) string { return status.Convert(err).Message() }

@@ -14,11 +14,10 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/state/feature"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/transport"
 )
@@ -48,27 +47,6 @@ func TestHello_IgnoresTheProxy(t *testing.T) {
 	wait.Until(t, time.Minute, func() error { return n.helloAt(t.Context(), peer).err })
 }
 
-func TestRemoteText_DropsAdviceToDiscardData(t *testing.T) {
-	for _, text := range []string{
-		`node "n1" belongs to cluster a, this is cluster b: ` +
-			`correct its join list, or empty its data folder to move it here`,
-		`node n1 has data and is not a member of this cluster (it was removed, or is of another one): ` +
-			`empty its data folder, then let it join`,
-		`node id "n1" is in use by another node, which was taken in after this one had been removed: ` +
-			`empty the data folder of this one and let it join with an id of its own`,
-		`node "n1" had applied log entry 9, and was started with data up to 5, as an older copy does: ` +
-			`remove the node, empty the folder and let it join again`,
-	} {
-		got := remoteText(
-			status.Error(codes.FailedPrecondition, text),
-		)
-		if strings.Contains(got, "empty") ||
-			!strings.HasPrefix(got, "node ") {
-			t.Errorf("%q", got)
-		}
-	}
-}
-
 func TestEnter_JoinAddressesOfTwoClusters(t *testing.T) {
 	a, b := servePeer(t, peerThat{id: "a1", cluster: "a"}), servePeer(t, peerThat{id: "b1", cluster: "b"})
 	n := opens(t, config{Config{NodeID: "n2", Join: []string{a, b}}, t.TempDir()})
@@ -91,7 +69,7 @@ func TestEnter_NoSecondCluster(t *testing.T) {
 	for to, bootstraps := range map[string]bool{"n1": false, "": true} {
 		n := opens(t, single(t.TempDir()))
 		md, _ := metadata.FromOutgoingContext(transport.Outgoing(t.Context(), "c1", "n2", raft.ServerID(to)))
-		hello := &peerpb.HelloRequest{NodeId: "n2", Address: "127.0.0.1:1", ClusterId: "c1", BootId: "b"}
+		hello := &peerpb.HelloRequest{FeatureLevel: feature.Highest, NodeId: "n2", Address: "127.0.0.1:1", ClusterId: "c1", BootId: "b"}
 		if _, err := n.Hello(metadata.NewIncomingContext(t.Context(), md), hello); err != nil {
 			t.Fatal(err)
 		}

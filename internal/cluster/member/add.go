@@ -27,7 +27,7 @@ func (m *Membership) Join(ctx context.Context, req *peerpb.JoinRequest) (*peerpb
 		if cluster = m.cfg.State.ClusterID(); cluster == "" {
 			return later("the cluster is still bootstrapping and has no id yet: try again")
 		}
-		if err := m.checkLevel(req.GetNodeId(), req.GetFeatureLevel()); err != nil {
+		if err := checkLevel(req.GetNodeId(), req.GetFeatureLevel()); err != nil {
 			return err
 		}
 		if s, ok := p.server(raft.ServerID(req.GetNodeId())); ok {
@@ -151,8 +151,7 @@ func (m *Membership) takeIn(ctx context.Context, p *plan, id, address string, re
 			}
 		}
 	}
-	hello, err := m.inspect(ctx, id, address)
-	if err != nil {
+	if err := m.inspect(ctx, id, address); err != nil {
 		return err
 	}
 	if err := m.canCommit(p.voters("", "")); err != nil {
@@ -172,11 +171,7 @@ func (m *Membership) takeIn(ctx context.Context, p *plan, id, address string, re
 	if err := m.record(ctx, rec); err != nil {
 		return fmt.Errorf("record member %s: %w", id, err)
 	}
-	// An upgrade whose caller gave up waiting may have committed before the record.
-	if err := m.checkLevel(id, hello.GetFeatureLevel()); err != nil {
-		return err
-	}
-	err = m.commit(ctx, func(timeout time.Duration) raft.IndexFuture {
+	err := m.commit(ctx, func(timeout time.Duration) raft.IndexFuture {
 		return m.cfg.Raft.AddNonvoter(raft.ServerID(id), raft.ServerAddress(id), p.index, timeout)
 	})
 	if err != nil {
@@ -204,10 +199,10 @@ func (m *Membership) mayInherit(id string) error {
 }
 
 // inspect checks that the newcomer is who it is said to be, empty, and new enough.
-func (m *Membership) inspect(ctx context.Context, id, address string) (*peerpb.HelloResponse, error) {
+func (m *Membership) inspect(ctx context.Context, id, address string) error {
 	hello, err := m.cfg.Greet(ctx, address)
 	if err != nil {
-		return nil, later(
+		return later(
 			"no response at %s, the address given for node %s: start the node there, or correct its address: %v",
 			address, id, err,
 		)
@@ -215,17 +210,17 @@ func (m *Membership) inspect(ctx context.Context, id, address string) (*peerpb.H
 	own := m.cfg.State.ClusterID()
 	switch other := hello.GetClusterId(); {
 	case hello.GetNodeId() != id:
-		return nil, refuse("the node at %s is %s, not %s: correct the address or the id",
+		return refuse("the node at %s is %s, not %s: correct the address or the id",
 			address, hello.GetNodeId(), id)
 	case other != "" && other != own:
-		return nil, refuse("node %s belongs to cluster %s, this is cluster %s: check the address; "+
+		return refuse("node %s belongs to cluster %s, this is cluster %s: check the address; "+
 			"to add that host, start a node with a new --data-dir there",
 			id, other, own)
 	case hello.GetHasState():
-		return nil, refuse(
+		return refuse(
 			"node %s has data and is not a member of this cluster: start it with a new --data-dir, then add it",
 			id,
 		)
 	}
-	return hello, m.checkLevel(id, hello.GetFeatureLevel())
+	return checkLevel(id, hello.GetFeatureLevel())
 }

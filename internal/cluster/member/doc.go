@@ -19,7 +19,7 @@
 //   - A dead voter is removed automatically only in exchange for a voter that was added
 //     while it was down and has caught up.
 //   - Every member supports the cluster's feature level: the level rises only when
-//     all confirm it, and a node below it is not admitted.
+//     all confirm it, and a node below feature.Baseline is not admitted.
 //
 // The member records of the replicated state (addresses, roles, versions) follow
 // Raft's configuration; Reconcile repairs what a crash between the two left. A

@@ -19,6 +19,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -73,16 +74,17 @@ func (w *world) add(id raft.ServerID, s raft.ServerSuffrage) {
 	w.answered[id] = w.clock.Now()
 	w.seen[id] = Seen{Applied: w.commit, Version: "v1"}
 	w.at[addr(id)] = &peerpb.HelloResponse{
-		NodeId:    string(id),
-		BootId:    "boot-" + string(id),
-		ClusterId: "c1",
-		HasState:  true,
+		NodeId:       string(id),
+		BootId:       "boot-" + string(id),
+		ClusterId:    "c1",
+		HasState:     true,
+		FeatureLevel: feature.Highest,
 	}
 }
 
 // newcomer is an empty node that runs at address.
 func (w *world) newcomer(id, address string) {
-	w.at[address] = &peerpb.HelloResponse{NodeId: id, BootId: "boot-" + id}
+	w.at[address] = &peerpb.HelloResponse{NodeId: id, BootId: "boot-" + id, FeatureLevel: feature.Highest}
 }
 
 // silence makes nodes stop answering.

@@ -28,9 +28,9 @@ const (
 	founderInterval = 100 * time.Millisecond
 )
 
-// Found writes the cluster ID of a new cluster, and in the same command the highest feature level
-// that all founders support. It does nothing in a cluster that has an ID, so an existing cluster
-// never rises by itself. The leader calls it after its barrier and before it serves reads.
+// Found writes the cluster ID of a new cluster, and in the same command its feature level and whether
+// it enforces roles. It does nothing in a cluster that has an ID. The leader calls it after its
+// barrier and before it serves reads.
 func (m *Membership) Found(ctx context.Context, clusterID string) error {
 	if m.cfg.State.ClusterID() != "" {
 		return nil
@@ -40,41 +40,33 @@ func (m *Membership) Found(ctx context.Context, clusterID string) error {
 		return later("the founders of the cluster are not known yet")
 	}
 	deadline := time.Now().Add(founderTimeout)
-	level, roles, unknown := m.founders(ctx, conf)
-	for len(unknown) > 0 && level > feature.Level1 {
+	roles, unknown := m.founders(ctx, conf)
+	for roles && len(unknown) > 0 {
 		if !time.Now().Before(deadline) {
-			m.cfg.Logger.Warn("the new cluster starts at feature level 1, without enforced roles, "+
-				"because founders do not respond: run 'hactl cluster upgrade' when they are back",
+			m.cfg.Logger.Warn("the new cluster starts without enforced roles, "+
+				"because founders do not respond: run 'hactl auth enforce' when they are back",
 				"peers", unknown)
-			level = feature.Level1
+			roles = false
 			break
 		}
 		if err := retry.Sleep(ctx, founderInterval); err != nil {
 			return err
 		}
-		level, roles, unknown = m.founders(ctx, conf)
+		roles, unknown = m.founders(ctx, conf)
 	}
-	first := &pb.InitCluster{ClusterId: clusterID}
-	if level > feature.Level1 {
-		first.FeatureLevel = level
-		first.EnforceRoles = roles
-	}
+	first := &pb.InitCluster{ClusterId: clusterID, FeatureLevel: feature.Baseline, EnforceRoles: roles}
 	if err := m.propose(ctx, &pb.Command{Op: &pb.Command_InitCluster{InitCluster: first}}); err != nil {
 		return fmt.Errorf("write the cluster id: %w", err)
 	}
 	return nil
 }
 
-// founders returns the highest level that the known founders support, and whether they all have
-// role certificates. For one that does not respond now, what it said during discovery counts.
-func (m *Membership) founders(
-	ctx context.Context,
-	conf raft.Configuration,
-) (level uint32, roles bool, unknown []raft.ServerID) {
-	level = feature.Highest
+// founders reports whether all known founders have role certificates. For one that does not respond
+// now, what it said during discovery counts.
+func (m *Membership) founders(ctx context.Context, conf raft.Configuration) (roles bool, unknown []raft.ServerID) {
 	roles = m.cfg.RoleCertificate
 	for _, a := range m.askAll(ctx, &plan{conf: conf}) {
-		said := Seen{FeatureLevel: a.hello.GetFeatureLevel(), RoleCertificate: a.hello.GetRoleCertificate()}
+		said := Seen{RoleCertificate: a.hello.GetRoleCertificate()}
 		ok := true
 		if a.err != nil {
 			said, ok = m.cfg.Seen(a.id)
@@ -83,10 +75,9 @@ func (m *Membership) founders(
 			unknown = append(unknown, a.id)
 			continue
 		}
-		level = min(level, feature.Of(said.FeatureLevel))
 		roles = roles && said.RoleCertificate
 	}
-	return level, roles, unknown
+	return roles, unknown
 }
 
 // Upgrade raises the cluster to the highest feature level of this binary, if every member
@@ -178,14 +169,48 @@ func (m *Membership) askAll(ctx context.Context, p *plan) []answer {
 	return answers
 }
 
-// checkLevel refuses a node that could not read the log. The message is complete by itself,
-// because a 0.1.0 node prints it.
-func (m *Membership) checkLevel(id string, supported uint32) error {
-	if level := m.cfg.State.FeatureLevel(); feature.Of(supported) < level {
-		return refuse("node %s supports only feature level %d, but the cluster is at level %d: upgrade hanode on %s",
-			id, feature.Of(supported), level, id)
+// checkLevel refuses a node that is too old to become a member.
+func checkLevel(id string, supported uint32) error {
+	if err := feature.CheckNode(id, supported); err != nil {
+		return refuse("%v", err)
 	}
 	return nil
+}
+
+// ReadyForBaseline reports whether every member has said lately that it supports feature.Baseline.
+func (m *Membership) ReadyForBaseline() bool {
+	_, index := m.cfg.State.Configuration()
+	return index > 0 && m.cfg.State.ClusterID() != "" && len(m.baselineObstacles()) == 0
+}
+
+// LevelWarnings tells status why the cluster has not raised itself to feature.Baseline.
+func (m *Membership) LevelWarnings() []string {
+	level := m.cfg.State.FeatureLevel()
+	if level >= feature.Baseline || m.cfg.State.ClusterID() == "" {
+		return nil
+	}
+	var warnings []string
+	for _, obstacle := range m.baselineObstacles() {
+		warnings = append(warnings, fmt.Sprintf("the cluster stays at feature level %d, because %s", level, obstacle))
+	}
+	return warnings
+}
+
+// baselineObstacles has a line for each member that is silent or too old.
+func (m *Membership) baselineObstacles() (obstacles []string) {
+	conf, _ := m.cfg.State.Configuration()
+	for _, s := range conf.Servers {
+		if s.ID == m.cfg.ID {
+			continue
+		}
+		seen, ok := m.cfg.Seen(s.ID)
+		if !ok || seen.Age > seenFor {
+			obstacles = append(obstacles, fmt.Sprintf("node %s does not respond: start it, or remove it", s.ID))
+		} else if err := feature.CheckNode(string(s.ID), seen.FeatureLevel); err != nil {
+			obstacles = append(obstacles, err.Error())
+		}
+	}
+	return obstacles
 }
 
 // FeatureLevels returns the levels of the cluster and its members as this node last heard them.

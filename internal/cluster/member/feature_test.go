@@ -48,24 +48,15 @@ func TestFound(t *testing.T) {
 		want   string
 		waits  time.Duration
 	}{
-		"all founders are new": {func(*world) {}, "found c1 level=4 roles=true", 0},
+		"all founders respond": {func(*world) {}, "found c1 level=4 roles=true", 0},
 		"an existing cluster":  {func(w *world) { w.unborn = false }, "", 0},
-		"a 0.1.0 founder": {
-			func(w *world) { w.at[addr("n3")].FeatureLevel = 0 },
-			"found c1 level=0 roles=false",
-			0,
-		},
 		"a founder without role": {
 			func(w *world) { w.at[addr("n3")].RoleCertificate = false },
 			"found c1 level=4 roles=false",
 			0,
 		},
-		"a founder has crashed": {func(w *world) { w.silence("n3") }, "found c1 level=4 roles=true", 0},
-		"a 0.1.0 one has crashed": {func(w *world) {
-			w.seen["n3"] = Seen{}
-			w.silence("n3")
-		}, "found c1 level=0 roles=false", 0},
-		"one is never heard from": {neverHeard, "found c1 level=0 roles=false", founderTimeout},
+		"a founder has crashed":   {func(w *world) { w.silence("n3") }, "found c1 level=4 roles=true", 0},
+		"one is never heard from": {neverHeard, "found c1 level=4 roles=false", founderTimeout},
 		"one restarts late": {func(w *world) {
 			hello := w.at[addr("n3")]
 			neverHeard(w)
@@ -115,6 +106,7 @@ func TestUpgrade_NamesEveryObstacle(t *testing.T) {
 	w.silence("r1")
 	w.records["r2"] = &pb.Member{NodeId: "r2", Address: addr("r2")} // its join is in progress
 	w.newcomer("r2", addr("r2"))
+	w.at[addr("r2")].FeatureLevel = 0
 	_, err := newMembership(t, w).Upgrade(t.Context(), &pb.UpgradeClusterRequest{})
 	wantRefusal(t, err, "n2 supports only level 1", "n4 is unreachable", "r1 is unreachable",
 		"r2 supports only level 1")
@@ -137,14 +129,20 @@ func TestUpgrade_LeadershipLostWhileAsking(t *testing.T) {
 	}
 }
 
-func TestJoin_BelowTheLevel(t *testing.T) {
-	const refusal = "node %s supports only feature level 1, but the cluster is at level 4"
+func TestJoin_RefusesAnOlderNode(t *testing.T) {
+	const refusal = "node %s is older than"
 	w := newWorld("n1", "n2", "n3")
-	w.level = feature.Level4
+	w.level = feature.Level3 // which the node supports
 	w.newcomer("n4", addr("n4"))
+	w.at[addr("n4")].FeatureLevel = feature.Level3
 	m := newMembership(t, w)
 	for _, id := range []string{"n4", "n2"} { // a new node, and a member that was rolled back
-		_, err := m.Join(t.Context(), &peerpb.JoinRequest{NodeId: id, Address: id + ":1", Empty: id == "n4"})
+		_, err := m.Join(t.Context(), &peerpb.JoinRequest{
+			NodeId:       id,
+			Address:      id + ":1",
+			Empty:        id == "n4",
+			FeatureLevel: feature.Level3,
+		})
 		wantRefusal(t, err, fmt.Sprintf(refusal, id))
 	}
 	_, err := m.Add(t.Context(), "n4", addr("n4"), false)
@@ -164,23 +162,26 @@ func TestJoin_BelowTheLevel(t *testing.T) {
 	}
 }
 
-// lateUpgrade applies an upgrade whose caller timed out before the next command.
-type lateUpgrade struct{ *world }
-
-func (l lateUpgrade) Propose(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
-	l.locked(func() { l.level = feature.Level4 })
-	return l.world.Propose(ctx, cmd)
-}
-
-func TestJoin_RacesWithAnUpgrade(t *testing.T) {
-	w := newWorld("n1", "n2", "n3")
-	w.newcomer("n4", addr("n4"))
+func TestReadyForBaseline(t *testing.T) {
+	w := newWorld("n1", "n2", "n3").upgraded("n2")
 	m := newMembership(t, w)
-	m.cfg.Proposer = lateUpgrade{w}
-	_, err := m.Join(t.Context(), &peerpb.JoinRequest{NodeId: "n4", Address: addr("n4"), Empty: true})
-	wantRefusal(t, err, "supports only feature level 1")
-	if strings.Contains(w.story(), "nonvoter") {
-		t.Errorf("did %q", w.story())
+	check := func(warning string) {
+		t.Helper()
+		got := strings.Join(m.LevelWarnings(), "\n")
+		ready := warning == ""
+		if m.ReadyForBaseline() != ready || (got == "") != ready || !strings.Contains(got, warning) {
+			t.Errorf("ready: %t, with the warnings %q; want %q", m.ReadyForBaseline(), got, warning)
+		}
+	}
+	check("stays at feature level 1, because node n3 is older than")
+	w.upgraded("n3")
+	check("")
+	w.silence("n2")
+	check("node n2 does not respond")
+
+	w.level = feature.Baseline
+	if got := m.LevelWarnings(); got != nil {
+		t.Errorf("after the raise: %q", got)
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/state/feature"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -129,7 +130,7 @@ func TestJoin(t *testing.T) {
 	m := newMembership(t, w)
 	w.newcomer("n4", "n4:1")
 	join := func(id, address string, empty bool) error {
-		_, err := m.Join(t.Context(), &peerpb.JoinRequest{NodeId: id, Address: address, Empty: empty, Version: "v1"})
+		_, err := m.Join(t.Context(), &peerpb.JoinRequest{FeatureLevel: feature.Highest, NodeId: id, Address: address, Empty: empty, Version: "v1"})
 		return err
 	}
 	// Before the cluster id is in the log there is nothing to be pinned to.

@@ -131,14 +131,8 @@ func (m *Membership) auditRemoval(ctx context.Context, id, by raft.ServerID, out
 // DeadVoterWarnings tells status what Config.DeadVoterTimeout is about to do, or why it cannot.
 func (m *Membership) DeadVoterWarnings() []string {
 	conf, index := m.cfg.State.Configuration()
-	if m.cfg.DeadVoterTimeout == 0 || index == 0 {
+	if !m.replacesDeadVoters() || index == 0 {
 		return nil
-	}
-	if !m.replacesDeadVoters() {
-		return []string{
-			"--dead-voter-timeout has no effect at feature level 1: " +
-				"upgrade all nodes, then run 'hactl cluster upgrade'",
-		}
 	}
 	if m.leader() == "" {
 		return nil

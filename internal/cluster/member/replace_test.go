@@ -87,7 +87,7 @@ func TestDeadVoter_IsReplaced(t *testing.T) {
 	if got := o.m.DeadVoterWarnings(); got != nil || o.records["n4"].GetReplaces() != "" {
 		t.Errorf("left over: %q, %v", got, o.records["n4"])
 	}
-	_, err := o.m.Join(t.Context(), &peerpb.JoinRequest{NodeId: "n3", Address: addr("n3"), FeatureLevel: 2})
+	_, err := o.m.Join(t.Context(), &peerpb.JoinRequest{NodeId: "n3", Address: addr("n3"), FeatureLevel: 4})
 	if err == nil || !strings.Contains(err.Error(), "start a node with a new --data-dir") {
 		t.Errorf("the removed node is told: %v", err)
 	}
@@ -145,7 +145,6 @@ func TestDeadVoter_Level1(t *testing.T) {
 	o.join("n4", true)
 	o.after(time.Hour)
 	o.wantVoters("n1", "n2", "n3", "n4")
-	o.wantWarning("no effect at feature level 1")
 	if got := o.records["n4"].GetReplaces(); got != "" {
 		t.Errorf("a level-2 field was written: %q", got)
 	}

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -47,7 +46,7 @@ func (n *Node) backupWarnings(ctx context.Context, p *plan) (warnings []string) 
 	highest := p.GetSurvivors()[0].GetLastIndex()
 	newer := ""
 	for i, id := range ids {
-		if errs[i] != nil && status.Code(errs[i]) != codes.Unimplemented {
+		if errs[i] != nil {
 			warnings = append(warnings, fmt.Sprintf("cannot check whether the store of node %s has a newer backup: %s",
 				id, status.Convert(errs[i]).Message()))
 		}

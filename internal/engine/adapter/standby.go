@@ -54,7 +54,10 @@ func Suspended(in *pb.Instance) Standby {
 	case in.GetState() != pb.InstanceState_INSTANCE_STATE_WARM:
 	case code == condition.Asleep:
 		return StandbySleep
-	case code == condition.Cold, condition.SpareState(in) != "":
+	case code == condition.Cold, in.GetSpareState() != "":
+		return StandbyCold
+	case in.Code == nil:
+		// Until the cluster has feature level 4, an election must allow for the slowest wake-up.
 		return StandbyCold
 	}
 	return ""

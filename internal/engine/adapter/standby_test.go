@@ -14,7 +14,9 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/status/condition"
 	"github.com/hastate/hastate/internal/testutil/wait"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 func TestStandby_Validate(t *testing.T) {
@@ -114,4 +116,16 @@ func TestStandby_RefusedSleepIsReported(t *testing.T) {
 			t.Fatalf("got %v, %+v", err, st)
 		}
 	})
+}
+
+// An election waits for a standby to wake only if its record shows that it is suspended.
+func TestSuspended_WithoutACode(t *testing.T) {
+	record := &pb.Instance{State: pb.InstanceState_INSTANCE_STATE_WARM}
+	if got := adapter.Suspended(record); got != adapter.StandbyCold {
+		t.Errorf("below feature level 4: %q", got)
+	}
+	record.Code = condition.None.Field()
+	if got := adapter.Suspended(record); got != "" {
+		t.Errorf("with an empty code: %q", got)
+	}
 }

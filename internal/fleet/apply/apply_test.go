@@ -136,7 +136,7 @@ func TestCheckSafeToStop_SparesAndLeavingHosts(t *testing.T) {
 		state := map[bool]string{true: spare.Serving, false: spare.Untested}[c.s == ready]
 		st := &pb.StatusResponse{Groups: []*pb.Group{{Name: "m"}}, Instances: []*pb.Instance{
 			{NodeId: "a", Group: "m", State: c.a},
-			{NodeId: "s", Group: "m", State: c.s, Reason: spare.Describe(&pb.Spare{Gpus: "0", State: state})},
+			{NodeId: "s", Group: "m", State: c.s, SpareState: state},
 		}}
 		if !c.onlyOne {
 			st.Instances = append(st.Instances, &pb.Instance{NodeId: "b", Group: "m", State: c.b})

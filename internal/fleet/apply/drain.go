@@ -200,7 +200,7 @@ func (r *Run) checkModelsLast(h *host) error {
 
 // warnOfFailingChecks warns of each model that a drain leaves only with servers that would not start again.
 func (r *Run) warnOfFailingChecks(h *host) {
-	couldRestart := func(id string) bool { return !checkFails(problem.Of(r.status), id) }
+	couldRestart := func(id string) bool { return !checkFails(r.status.GetProblemDetails(), id) }
 	for _, group := range r.status.GetGroups() {
 		ready, _ := serversOfGroup(r.status, group.GetName())
 		left := slices.DeleteFunc(ready, func(id string) bool { return !r.staysUp(h, id) })

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -216,7 +215,7 @@ func TestDrain_HostMissesAnApply(t *testing.T) {
 		}
 
 		boot()
-		expectText(t, problem.Of(s.inspect(file).status), "fleet-config-differs")
+		expectText(t, s.inspect(file).status.GetProblemDetails(), "fleet-config-differs")
 		expectText(t, s.resume(file, "10.0.0.1"), "has old files")
 		forced := s.options(file)
 		forced.Force = true
@@ -323,7 +322,7 @@ func TestHostAway_ReturnsWithOldWeights(t *testing.T) {
 					reason = "the group wants"
 				}
 				expectText(t, status.GetStandbys(), reason)
-				expectText(t, problem.Of(status), "fleet-config-differs")
+				expectText(t, status.GetProblemDetails(), "fleet-config-differs")
 				must(t, s.apply(t.Context(), file("v2")))
 				s.settle()
 				s.expectConverged(file("v2"), "v2", 3)

@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hastate/hastate/internal/status/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -56,7 +55,7 @@ func takesRequests(status *pb.StatusResponse, server *pb.Instance) bool {
 	for _, standbys := range status.GetStandbys() {
 		for _, refusal := range standbys.GetIneligible() {
 			// Waiting would not help with a standby that the operator has excluded.
-			byDesign := condition.IsOffSite(refusal) || server.GetTags().GetNoFailover()
+			byDesign := refusal.GetOffSite() || server.GetTags().GetNoFailover()
 			if standbys.GetGroup() == server.GetGroup() && refusal.GetNodeId() == id && !byDesign {
 				return false
 			}

@@ -37,7 +37,7 @@ type Response struct {
 	Version string
 	Pending string
 	Routes  *routing.Table
-	// Server is nil if the node starts no model server, or is release 0.3.0.
+	// Server is nil if the node starts no model server.
 	Server *child.Startup
 	// Warnings are about the configuration that the node runs with.
 	Warnings []string `json:",omitempty"`

@@ -15,7 +15,7 @@ import (
 	"github.com/hastate/hastate/internal/reload"
 )
 
-// countsFile names the file of package sharedcount. Release 0.5.0 does not pass it on.
+// countsFile names the file of reload.SharedCounts.
 const countsFile = "request counts"
 
 // ShareCounts returns the context for a node whose API keys' limits also count the requests of its

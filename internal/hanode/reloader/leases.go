@@ -15,7 +15,7 @@ import (
 	"github.com/hastate/hastate/internal/reload"
 )
 
-// leasesFile names the memory of package sharedlease. Release 0.6.0 does not pass it on.
+// leasesFile names the memory of reload.LeaseTable.
 const leasesFile = "leases"
 
 // ShareLeases returns the context for a node that can stay the primary in a reload. Call it between

@@ -21,8 +21,7 @@ const ForceFile = InstallDir + "/force"
 // canaryTimeout limits Maintenance.TimeCanary.
 const canaryTimeout = time.Minute
 
-// Maintenance is one step that "hanode install" asks of a node. Release 0.6.0 responds with its
-// status instead, which passes as a step without a result.
+// Maintenance is one step that "hanode install" asks of a node.
 type Maintenance struct {
 	// Guard asks whether the node may be restarted, with NextVersion as its FixedVersion.
 	Guard       bool

@@ -45,6 +45,7 @@ import (
 	"github.com/hastate/hastate/internal/hanode/config"
 	"github.com/hastate/hastate/internal/hanode/console"
 	"github.com/hastate/hastate/internal/reload"
+	"github.com/hastate/hastate/internal/state/feature"
 	"github.com/hastate/hastate/internal/status/problem"
 	"github.com/hastate/hastate/node"
 )
@@ -78,9 +79,9 @@ func serverFiles(r *child.Released) []string {
 type handover struct {
 	// CheckOnly makes it validate its configuration and exit.
 	CheckOnly bool
-	// AsksForRoles adds the roleIdentity to the reply of that check. Release 0.6.0 ignores it.
-	AsksForRoles bool
-	// AsksForVersion adds versionMark and the server's fixed version to that reply.
+	// AsksForRoles and AsksForVersion are always set. They ask for the roleIdentity and the server's
+	// fixed version in the reply of that check.
+	AsksForRoles   bool
 	AsksForVersion bool
 	NodeID         string
 	DataDir        string
@@ -179,6 +180,9 @@ func (r *Reloader) Bind(name, address string) (net.Listener, error) {
 // Check reports whether this process could take over with the valid options o. s and gateFenced are
 // what it would pass to Adopt.
 func (r *Reloader) Check(o config.Options, s *child.Child, gateFenced bool) error {
+	if !r.previous.AsksForVersion {
+		return feature.RefuseOlder("the running node")
+	}
 	if o.NodeID != r.previous.NodeID || filepath.Clean(o.DataDir) != filepath.Clean(r.previous.DataDir) {
 		return errors.New("a change of node_id or data_dir needs a restart")
 	}
@@ -195,14 +199,7 @@ func (r *Reloader) Check(o config.Options, s *child.Child, gateFenced bool) erro
 			return fmt.Errorf("%w: choose another address, or restart the node if it uses that port itself", err)
 		}
 	}
-	identity := serverIdentity(s, gateFenced)
-	if r.previous.AsksForRoles {
-		identity += roleIdentity(o)
-	}
-	if r.previous.AsksForVersion {
-		identity += versionMark + FixedVersion(o)
-	}
-	r.Reply(identity)
+	r.Reply(serverIdentity(s, gateFenced) + roleIdentity(o) + versionMark + FixedVersion(o))
 	return nil
 }
 
@@ -357,7 +354,10 @@ func (r *Reloader) prepare(ctx context.Context, n *node.Node, req reloadRequest)
 		return err
 	}
 	reload.Kill(checker)
-	nextIdentity, nextVersion, _ := strings.Cut(nextIdentity, versionMark)
+	nextIdentity, nextVersion, complete := strings.Cut(nextIdentity, versionMark)
+	if !complete {
+		return fmt.Errorf("%s is too old for a rollback: go back to the previous release first", r.Executable)
+	}
 	nextServer, _, _ := strings.Cut(nextIdentity, "\n")
 	keepsServer := r.identity != "" && nextServer == r.identity
 	if keepsServer {

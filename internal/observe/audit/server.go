@@ -6,7 +6,6 @@ import (
 	"context"
 
 	"github.com/hastate/hastate/fsm"
-	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -24,9 +23,6 @@ func (s Server) ListAudit(ctx context.Context, req *pb.ListAuditRequest) (*pb.Li
 		if err := s.Read(ctx); err != nil {
 			return nil, err
 		}
-	}
-	if err := feature.Require(s.State.FeatureLevel(), feature.Level2, "the audit trail"); err != nil {
-		return nil, err
 	}
 	entries, next := s.State.Audit(fsm.AuditQuery{
 		SinceUnixMs: req.GetSinceUnixMs(), Who: req.GetWho(), Before: req.GetBefore(), Limit: int(req.GetLimit()),

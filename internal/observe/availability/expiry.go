@@ -10,7 +10,6 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/state"
-	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -32,9 +31,7 @@ type ExpiryReporter struct {
 func (r ExpiryReporter) Run(ctx context.Context) error {
 	var reported map[string]uint64
 	for retry.Sleep(ctx, clock.InAligned(checkInterval)) == nil {
-		if r.State.FeatureLevel() >= feature.Level2 {
-			reported = r.check(ctx, reported)
-		}
+		reported = r.check(ctx, reported)
 	}
 	return nil
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/hastate/hastate/fsm"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/state"
-	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -86,9 +85,6 @@ func (r *RequestReporter) collect() {
 	r.collected = clock.Boot{}.Now()
 	counts := r.Take()
 	inFlight := r.InFlight()
-	if r.State.FeatureLevel() < feature.Level3 {
-		return
-	}
 	unsettled := func(last *pb.ReportRequests) bool { return last.GetNodeId() == r.NodeID && last.GetInFlight() > 0 }
 	for _, g := range r.State.Groups() {
 		name := g.GetName()

@@ -60,14 +60,6 @@ func TestRequests(t *testing.T) {
 	}
 }
 
-func TestRequests_NeedLevel3(t *testing.T) {
-	l := newTimeline(t, 2)
-	l.count(1)
-	if got := l.since(begin).GetRequests(); got != nil || len(l.m.Requests("g")) > 0 {
-		t.Errorf("recorded at level 2: %v", got)
-	}
-}
-
 func TestFailingPrimaryIsDowntime(t *testing.T) {
 	const failing = pb.OutageCause_OUTAGE_CAUSE_REQUESTS_FAILING
 	l := newTimeline(t, 3)

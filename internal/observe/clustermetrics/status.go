@@ -13,7 +13,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/hastate/hastate/internal/base/build"
-	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -120,7 +119,7 @@ func (s *Status) Collect(ch chan<- prometheus.Metric) {
 		}
 	}
 	if leads {
-		problems := problem.Of(st)
+		problems := st.GetProblemDetails()
 		gauge(descProblems, float64(len(problems)))
 		counts := map[[5]string]float64{}
 		for _, p := range problems {

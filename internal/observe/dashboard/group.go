@@ -7,9 +7,6 @@ import (
 	"errors"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/observe/describe"
@@ -158,11 +155,8 @@ func (s *Server) availability(ctx context.Context, group string) (any, error) {
 		pb.AvailabilityServiceClient.GetAvailability,
 		&pb.GetAvailabilityRequest{Group: group, SinceUnixMs: since.UnixMilli(), Level: pb.ReadLevel_READ_LEVEL_LOCAL},
 	)
-	switch {
-	case errors.Is(err, hastate.ErrPrecondition):
+	if errors.Is(err, hastate.ErrPrecondition) {
 		return nil, notice(hastate.Reason(err))
-	case status.Code(err) == codes.Unimplemented:
-		return nil, notice("This node does not record availability: upgrade hanode.")
 	}
 	return newAvailabilityView(resp), err
 }

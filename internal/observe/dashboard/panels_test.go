@@ -40,7 +40,7 @@ func TestStatusPanel(t *testing.T) {
 		) {
 		},
 		"Serving, with 1 problem|&lt;b&gt;disk": func(st *pb.StatusResponse) {
-			st.Problems = []string{"<b>disk"}
+			st.ProblemDetails = []*pb.Problem{{Text: "<b>disk", Evidence: "<b>disk"}}
 		},
 		"Group chat has no serving primary|n1 eligible standby ready n2 former primary": func(st *pb.StatusResponse) {
 			st.Primaries[0].NodeId = ""
@@ -54,7 +54,7 @@ func TestStatusPanel(t *testing.T) {
 				{Group: "chat", Ineligible: []*pb.IneligibleStandby{{NodeId: "n1", Reason: "it lags"}}},
 			}
 		},
-		"n1 standby Switch over": func(st *pb.StatusResponse) { st.Standbys = nil }, // from a 0.1.0 node
+		"n1 standby Switch over": func(st *pb.StatusResponse) { st.Standbys = nil },
 	} {
 		st := &pb.StatusResponse{
 			LeaderId:  "n1",

@@ -8,9 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/observe/trend"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -63,8 +60,6 @@ func (s *Server) plots(ctx context.Context, group string) (any, error) {
 	resp, err := call(ctx, s.nodes.voter(), client.Repeatable, pb.NewDiagnosticsServiceClient,
 		pb.DiagnosticsServiceClient.GetTrend, &pb.GetTrendRequest{Group: group})
 	switch {
-	case status.Code(err) == codes.Unimplemented:
-		return nil, notice("This node does not record the last hours: upgrade hanode.")
 	case err != nil:
 		return nil, err
 	case len(resp.GetSamples()) == 0:

@@ -8,7 +8,6 @@ import (
 
 	"github.com/hastate/hastate/internal/observe/describe"
 	"github.com/hastate/hastate/internal/security/auth"
-	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -121,7 +120,7 @@ func newStatusView(st *pb.StatusResponse) statusView {
 		})
 	}
 	v.ClientGates, v.IdleGates = splitIdle(v.ClientGates)
-	v.Causes = problem.Of(st)
+	v.Causes = st.GetProblemDetails()
 	var down []string
 	for _, g := range st.GetGroups() {
 		card := newGroupView(g, st)

@@ -115,7 +115,7 @@ func Group(g *pb.Group, primaries []*pb.Primary, drains []*pb.Drain) GroupState 
 		s.Reason = "too many failovers: find the cause, then run hactl group resume " + g.GetName()
 	}
 	i := slices.IndexFunc(primaries, func(p *pb.Primary) bool { return p.GetGroup() == g.GetName() })
-	if i >= 0 && Phase(primaries[i]) == Expired { // older nodes list none
+	if i >= 0 && Phase(primaries[i]) == Expired {
 		s.Phase = Expired
 		s.Holder = ""
 		s.Reason = join("the lease of "+g.GetHolder()+" has expired, according to the queried node", s.Reason)

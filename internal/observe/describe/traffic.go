@@ -39,7 +39,7 @@ func ServedInGroup(gate *pb.GateTraffic, group string) uint64 {
 }
 
 // onlyServed corrects a count of responses by the outcomes. It cannot use the rows alone, because
-// they may be incomplete, and gates up to release 0.5.0 report none.
+// they may be incomplete.
 func onlyServed(responses uint64, rows []*pb.OutcomeCount) uint64 {
 	var served, unserved uint64
 	for _, row := range rows {

@@ -18,8 +18,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
@@ -199,10 +197,7 @@ func (a *Archive) add(name string, content []byte) {
 
 func (a *Archive) miss(what string, err error) {
 	why := hastate.Reason(err)
-	switch {
-	case status.Code(err) == codes.Unimplemented:
-		why = "the node runs release 0.5.0 or older"
-	case auth.Denied(err):
+	if auth.Denied(err) {
 		why = "permission denied: use a certificate with the operator role"
 	}
 	a.mu.Lock()

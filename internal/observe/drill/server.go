@@ -23,7 +23,6 @@ import (
 	"github.com/hastate/hastate/fsm"
 	"github.com/hastate/hastate/internal/api/rpc"
 	"github.com/hastate/hastate/internal/state"
-	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -66,9 +65,6 @@ func (s *Server) StartDrill(ctx context.Context, req *pb.StartDrillRequest) (*pb
 		return nil, fmt.Errorf("%w: the fault must be switchover, kill-server or isolate-node", hastate.ErrInvalid)
 	}
 	if err := s.Read(ctx); err != nil {
-		return nil, err
-	}
-	if err := feature.Require(s.State.FeatureLevel(), feature.Level2, "a drill"); err != nil {
 		return nil, err
 	}
 	name := cmp.Or(req.GetGroup(), hastate.DefaultGroup)

@@ -23,7 +23,7 @@ type problemLog struct {
 func (l *problemLog) update(status *pb.StatusResponse) {
 	cluster := problem.In(status)
 	open := map[string]*pb.Problem{}
-	for _, cause := range problem.Of(status) {
+	for _, cause := range status.GetProblemDetails() {
 		id := cluster.ID(problem.FromProto(cause))
 		if l.open[id] == nil {
 			l.logger.Warn("problem began", append(attributes(cause), "problem", cause.GetText())...)

@@ -77,7 +77,7 @@ func (r *Record) add(st *pb.StatusResponse, now time.Time, inherit func(group st
 	// The status has the earliest start that any voter knows, this one included.
 	starts := map[string]int64{}
 	cluster := problem.In(st)
-	for _, cause := range problem.Of(st) {
+	for _, cause := range st.GetProblemDetails() {
 		for _, p := range append([]*pb.Problem{cause}, cause.GetRelated()...) {
 			id := cluster.ID(problem.FromProto(p))
 			starts[id] = cmp.Or(starts[id], p.GetSinceUnixMs(), now.UnixMilli())

@@ -23,10 +23,10 @@ func TestRecord_SumsTheGatesAndIsBounded(t *testing.T) {
 		}
 	}
 	st := &pb.StatusResponse{
-		Problems: []string{"a problem"},
-		Groups:   []*pb.Group{{Name: "chat", Epoch: 7}},
-		Gates:    []*pb.GateStatus{{Traffic: gate(5, 100)}},
-		AppGates: []*pb.AppGateStatus{{Traffic: gate(15, 20)}},
+		ProblemDetails: []*pb.Problem{{Text: "a problem"}},
+		Groups:         []*pb.Group{{Name: "chat", Epoch: 7}},
+		Gates:          []*pb.GateStatus{{Traffic: gate(5, 100)}},
+		AppGates:       []*pb.AppGateStatus{{Traffic: gate(15, 20)}},
 	}
 	noPast := func(string) *pb.GetTrendResponse { return nil }
 	var record Record

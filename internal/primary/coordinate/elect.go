@@ -255,8 +255,8 @@ func (c *Coordinator) grant(
 		}
 	}
 	// A pause changes neither epoch nor last_renew. The state machine refuses a failover that was
-	// decided before one, but neither what follows a planned stop nor a forced one: it would differ
-	// from those of older nodes.
+	// decided before one, but neither what follows a planned stop nor a forced one, because stored
+	// logs must replay as they were applied.
 	latest, _ := c.cfg.State.Group(g.GetName())
 	barred := latest.GetPaused() || (latest.GetHeld() && !g.GetHeld())
 	if ch.want == election.WantNone && kind != pb.TransitionKind_TRANSITION_KIND_REGRANT && barred {

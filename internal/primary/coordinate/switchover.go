@@ -217,7 +217,7 @@ func (c *Coordinator) warm(ctx context.Context, g *pb.Group, to string) ([]elect
 // fence lets the holder give up its epoch for another node. After a success it will not act again
 // under it; lost is why its instance could not finish its requests, empty if it could.
 func (c *Coordinator) fence(ctx context.Context, o *order, g *pb.Group, reason, to string) (lost string, err error) {
-	// Older versions took more.
+	// A stored policy may exceed the limit.
 	drain := time.Duration(min(g.GetPolicy().GetDrainMs(), hastate.MaxDrainMillis)) * time.Millisecond
 	if drain == 0 {
 		drain = DefaultDrain

@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/primary/holder"
 	"github.com/hastate/hastate/internal/primary/holder/holdertest"
+	"github.com/hastate/hastate/internal/status/condition"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -42,10 +43,11 @@ func (s *suspendable) Suspend(context.Context) error {
 }
 
 func (s *suspendable) suspended(st *holder.Status) {
-	st.State, st.Reason = pb.InstanceState_INSTANCE_STATE_WARM, adapter.ReasonAsleep
+	st.State = pb.InstanceState_INSTANCE_STATE_WARM
+	st.Code, st.Reason = condition.Asleep, adapter.ReasonAsleep
 	st.Stopped = s.mode == adapter.StandbyCold
 	if st.Stopped {
-		st.Reason = adapter.ReasonCold
+		st.Code, st.Reason = condition.Cold, adapter.ReasonCold
 	}
 }
 

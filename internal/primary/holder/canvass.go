@@ -30,10 +30,7 @@ func (h *Holder) Canvass(ctx context.Context, req *peerpb.CanvassRequest) *peerp
 	}
 	code := condition.None
 	if reason == snap.Status.Reason { // otherwise the holder knows better than the instance
-		code = codeOf(snap.Status)
-	}
-	if !h.cfg.hasCodes() {
-		reason = condition.ForOlderNodes(code, state, reason)
+		code = snap.Status.Code
 	}
 	unwilling := snap.unwilling(h.cfg.Clock.Now())
 	resp := &peerpb.CanvassResponse{

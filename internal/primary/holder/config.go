@@ -43,7 +43,7 @@ type Config struct {
 	// Current reports whether State is about as new as the leader's. While it is not, the instance
 	// is told to load no model. If Current is nil, the state is always current.
 	Current func() bool
-	// FeatureLevel returns the cluster's. If it is nil, the instance's record gets no code.
+	// FeatureLevel returns the cluster's. Nil means the highest.
 	FeatureLevel func() uint32
 	// Requests may be nil: then only the instance knows what it has to finish.
 	Requests Requests

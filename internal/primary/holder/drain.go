@@ -128,7 +128,7 @@ const reasonCancelled = "an operator canceled the switchover"
 const maxCancelled = 10
 
 // noteCancelled keeps a canceled switchover for the history. The log has no record of it, because
-// nothing was granted, and older nodes would not understand such a record.
+// nothing was granted.
 func (h *Holder) noteCancelled(drain *pb.Drain, epoch uint64, now time.Time) {
 	transition := &pb.Transition{
 		Group:       h.cfg.Group,

@@ -11,7 +11,6 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/state/feature"
 	"github.com/hastate/hastate/internal/status/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -164,7 +163,7 @@ func (l *loop) instanceRecord() *pb.Instance {
 	}
 
 	// What the holder knows against the instance takes precedence over the instance's own reason.
-	code := codeOf(m.status)
+	code := m.status.Code
 	reason := m.status.Reason
 	if why := m.whyLacksModel(); why != "" {
 		code = m.loadFailure.code
@@ -189,23 +188,10 @@ func (l *loop) instanceRecord() *pb.Instance {
 		Tags:    l.cfg.Tags,
 		Engine:  input.RecordText(engine),
 	}
-	if l.cfg.hasCodes() {
+	// The log refuses these fields until the cluster has raised its level.
+	if l.cfg.FeatureLevel == nil || l.cfg.FeatureLevel() >= feature.Level4 {
 		record.Code = code.Field()
 		record.SpareState = m.status.SpareState
-	} else {
-		record.Reason = input.RecordText(condition.ForOlderNodes(code, state, reason))
 	}
 	return proto.Clone(record).(*pb.Instance)
 }
-
-// codeOf returns the code of a status. An embedder's Instance sets none, and marks a suspended
-// standby with adapter.ReasonAsleep or adapter.ReasonCold.
-func codeOf(status adapter.Status) condition.Code {
-	if status.Code == condition.None && status.State == pb.InstanceState_INSTANCE_STATE_WARM {
-		return condition.FromText(status.State, status.Reason)
-	}
-	return status.Code
-}
-
-// hasCodes reports whether all nodes read codes.
-func (c *Config) hasCodes() bool { return c.FeatureLevel != nil && c.FeatureLevel() >= feature.Level4 }

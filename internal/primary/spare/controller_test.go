@@ -43,7 +43,7 @@ func withRig(t *testing.T, test func(*rig)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		r := &rig{t: t, view: View{Current: true, Servers: []Server{{Node: "n"}}}}
-		r.run(GuessMemory(r, 0))
+		r.run(FirstMemory())
 		defer func() { r.stop() }()
 		test(r)
 	})

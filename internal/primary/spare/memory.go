@@ -74,21 +74,5 @@ func (m Memory) ForChangedServer() Memory {
 	}
 }
 
-// GuessMemory stands in if the previous process has left none, as release 0.5.0 does. lastStart is
-// how long the start of the running server took, or 0 if it has not been up.
-func GuessMemory(process Process, lastStart time.Duration) Memory {
-	memory := Memory{Starts: starts{ColdStart: lastStart, TrialDue: true}}
-	holdsGPUs, processRuns := process.Occupancy()
-	switch {
-	case !holdsGPUs || !processRuns:
-	case lastStart == 0:
-		memory.Starts.Began = time.Now()
-		memory.Need = trial
-		memory.Why = "a trial start"
-	default:
-		memory.Need = settling
-		memory.Why = "it was awake before its node was reloaded"
-		memory.SettlingUntil = time.Now().Add(settleTime)
-	}
-	return memory
-}
+// FirstMemory is the memory of a spare that has never run.
+func FirstMemory() Memory { return Memory{Starts: starts{TrialDue: true}} }

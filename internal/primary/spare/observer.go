@@ -217,7 +217,7 @@ func (o *Observer) serverState(record *pb.Instance, polled *peer, primary string
 	code := condition.Of(record)
 	if response != nil { // it is newer than the record
 		state = response.GetState()
-		code = condition.OfCandidate(response)
+		code = condition.Code(response.GetCode())
 	}
 
 	// A silent node is unreachable only if the cluster misses it too. Otherwise the fault may be in

@@ -4,7 +4,6 @@ package spare
 
 import (
 	"fmt"
-	"slices"
 	"testing"
 	"time"
 
@@ -232,17 +231,4 @@ func TestUncovered(t *testing.T) {
 	spares[2].State = Serving
 	spares[2].Need = noServer
 	expect("map[b:[1 and 2 2 and 3 2 and w]]")
-}
-
-func TestStateOf(t *testing.T) {
-	for _, state := range states {
-		in := &pb.Instance{Reason: Describe(&pb.Spare{Gpus: "0,1", State: state, Reason: "a: b"})}
-		if got := StateOf(in); got != state {
-			t.Errorf("%q: %q", in.GetReason(), got)
-		}
-	}
-	if slices.ContainsFunc([]string{"", "cold standby: the model server starts on promotion"},
-		func(reason string) bool { return Is(&pb.Instance{Reason: reason}) }) {
-		t.Error("another instance counts as a spare")
-	}
 }

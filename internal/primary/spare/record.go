@@ -7,12 +7,10 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/engine/adapter"
-	"github.com/hastate/hastate/internal/status/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// The values of pb.Spare.State. They are also in the reasons of instance records, which later
-// releases read.
+// The values of pb.Spare.State. They are stored in the records of instances, so they never change.
 const (
 	// Untested has not completed a start.
 	Untested = "untested"
@@ -39,13 +37,13 @@ var states = []string{Untested, Testing, StandingBy, Unavailable, Waiting, Start
 // DrainTime is how long the switchover from a spare that is leaving waits for running requests.
 const DrainTime = 10 * time.Minute
 
-// Describe returns the reason of a spare's instance. Older nodes parse it.
+// Describe returns the reason of a spare's instance.
 func Describe(spare *pb.Spare) string {
 	return adapter.ReasonSpare + spare.GetGpus() + ": " + spare.GetState() + ": " + spare.GetReason()
 }
 
 // StateOf returns the state in the record of a spare, or "" for another instance.
-func StateOf(record *pb.Instance) string { return condition.SpareState(record) }
+func StateOf(record *pb.Instance) string { return record.GetSpareState() }
 
 // Is reports whether an instance is a spare.
 func Is(record *pb.Instance) bool { return StateOf(record) != "" }

@@ -16,8 +16,7 @@ func TestForRollout(t *testing.T) {
 		Instances: []*pb.RolloutInstance{{NodeId: "told", Desired: target}},
 	}
 	resting := func(node, state string) *pb.Instance {
-		reason := Describe(&pb.Spare{Gpus: "0", State: state})
-		return &pb.Instance{NodeId: node, State: pb.InstanceState_INSTANCE_STATE_WARM, Reason: reason}
+		return &pb.Instance{NodeId: node, State: pb.InstanceState_INSTANCE_STATE_WARM, SpareState: state}
 	}
 	primary := &pb.Instance{NodeId: "primary"}
 	idle := resting("idle", StandingBy)

@@ -6,7 +6,6 @@
 package condition
 
 import (
-	"github.com/hastate/hastate/internal/peerpb"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -76,34 +75,8 @@ func (c Code) Field() *string {
 	return &value
 }
 
-// Of returns the code in the record of an instance.
-func Of(record *pb.Instance) Code {
-	if record != nil && record.Code != nil {
-		return Code(record.GetCode())
-	}
-	return FromText(record.GetState(), record.GetReason())
-}
-
-// OfCandidate returns the code in a node's response to a canvass.
-func OfCandidate(response *peerpb.CanvassResponse) Code {
-	if response != nil && response.Code != nil {
-		return Code(response.GetCode())
-	}
-	return FromText(response.GetState(), response.GetReason())
-}
+// Of returns the code in the record of an instance. It is None until the cluster has feature level 4.
+func Of(record *pb.Instance) Code { return Code(record.GetCode()) }
 
 // InRollout returns the code of an instance in the progress of a rollout.
-func InRollout(shown *pb.InstanceModel) Code {
-	if shown != nil && shown.Code != nil {
-		return Code(shown.GetCode())
-	}
-	return FromText(shown.GetState(), shown.GetReason())
-}
-
-// SpareState returns the state in the record of a spare, or "" for another instance.
-func SpareState(record *pb.Instance) string {
-	if record != nil && record.Code != nil {
-		return record.GetSpareState()
-	}
-	return spareStateFromText(record.GetReason())
-}
+func InRollout(shown *pb.InstanceModel) Code { return Code(shown.GetCode()) }

@@ -59,7 +59,7 @@ func (c Cluster) ID(p Problem) string {
 	case p.Code.has(perItem):
 		parts = []string{p.Item}
 	case p.Code.has(perLine):
-		parts = []string{OlderID(p.String())}
+		parts = []string{stableText(p.String())}
 	}
 	return string(p.Code) + " " + strings.Join(parts, "/")
 }

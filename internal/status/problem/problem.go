@@ -158,11 +158,8 @@ func Report(response *peerpb.DrainsResponse, problems []Problem) {
 	}
 }
 
-// Reported returns the problems in the response of a node of any release.
+// Reported undoes Report.
 func Reported(response *peerpb.DrainsResponse) []Problem {
-	if len(response.GetReportedProblems()) == 0 {
-		return fromLines(response.GetProblems())
-	}
 	var problems []Problem
 	for _, reported := range response.GetReportedProblems() {
 		p := FromProto(reported.GetProblem())
@@ -170,18 +167,4 @@ func Reported(response *peerpb.DrainsResponse) []Problem {
 		problems = append(problems, p)
 	}
 	return problems
-}
-
-// Of returns the problems in the status of a node of any release, one for each cause.
-func Of(status *pb.StatusResponse) []*pb.Problem {
-	if len(status.GetProblemDetails()) > 0 {
-		return status.GetProblemDetails()
-	}
-	problems := fromLines(status.GetProblems())
-	for i, line := range status.GetProblems() {
-		if since := status.GetProblemSinceUnixMs()[line]; since != 0 {
-			problems[i].Since = time.UnixMilli(since)
-		}
-	}
-	return Fold(problems, status)
 }

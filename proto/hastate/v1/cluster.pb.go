@@ -199,7 +199,7 @@ func (x *UpgradeClusterResponse) GetDryRun() bool {
 	return false
 }
 
-// FeatureLevels are the feature levels as the answering node knows them. Level 1 is release 0.1.0.
+// FeatureLevels are the feature levels as the answering node knows them.
 type FeatureLevels struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The cluster's level; 0 if the node is not in a cluster yet.
@@ -396,7 +396,7 @@ type StatusRequest struct {
 	// leader misses. While one of them hangs that takes a quarter of a second.
 	AskOthers bool `protobuf:"varint,2,opt,name=ask_others,json=askOthers,proto3" json:"ask_others,omitempty"`
 	// Answer with the header and the leader alone, whatever else is asked for: to see whether the
-	// node answers. Older nodes answer with everything.
+	// node answers.
 	OnlyLeader    bool `protobuf:"varint,3,opt,name=only_leader,json=onlyLeader,proto3" json:"only_leader,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -487,8 +487,7 @@ type StatusResponse struct {
 	// Unset from nodes that are older than this field.
 	Quorum *Quorum `protobuf:"bytes,21,opt,name=quorum,proto3" json:"quorum,omitempty"`
 	// One for each group. Lag and back-off of other nodes are only known with ask_others.
-	Standbys []*Standbys `protobuf:"bytes,22,rep,name=standbys,proto3" json:"standbys,omitempty"`
-	// Unset from 0.1.0 nodes.
+	Standbys      []*Standbys    `protobuf:"bytes,22,rep,name=standbys,proto3" json:"standbys,omitempty"`
 	FeatureLevels *FeatureLevels `protobuf:"bytes,23,opt,name=feature_levels,json=featureLevels,proto3" json:"feature_levels,omitempty"`
 	// What deserves attention although nothing is broken, one line each.
 	Warnings []string `protobuf:"bytes,24,rep,name=warnings,proto3" json:"warnings,omitempty"`
@@ -508,7 +507,7 @@ type StatusResponse struct {
 	Uptimes []*ServerUptime `protobuf:"bytes,80,rep,name=uptimes,proto3" json:"uptimes,omitempty"`
 	// When a voter first saw each of problems, by its text. One that is only seconds old is missing. It needs ask_others.
 	ProblemSinceUnixMs map[string]int64 `protobuf:"bytes,81,rep,name=problem_since_unix_ms,json=problemSinceUnixMs,proto3" json:"problem_since_unix_ms,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	// What is wrong, one entry for each cause. Releases up to 0.6.0 send none.
+	// What is wrong, one entry for each cause.
 	ProblemDetails []*Problem `protobuf:"bytes,82,rep,name=problem_details,json=problemDetails,proto3" json:"problem_details,omitempty"`
 	// The certificates that clients have presented in the last day, sorted by name. It needs ask_others.
 	ClientCertificates []*ClientCertificate `protobuf:"bytes,85,rep,name=client_certificates,json=clientCertificates,proto3" json:"client_certificates,omitempty"`
@@ -1395,7 +1394,7 @@ type IneligibleStandby struct {
 	NodeId string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	// The cause and the remedy.
 	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
-	// True if it is meant to wait, because it is at another site. Releases up to 0.6.0 do not set it.
+	// True if it is meant to wait, because it is at another site.
 	OffSite       bool `protobuf:"varint,3,opt,name=off_site,json=offSite,proto3" json:"off_site,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2160,7 +2159,7 @@ type SaveSnapshotRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// With READ_LEVEL_LOCAL the state is that of the node asked, which may be old, and needs no leader.
 	Level ReadLevel `protobuf:"varint,1,opt,name=level,proto3,enum=hastate.v1.ReadLevel" json:"level,omitempty"`
-	// Ignored. If it is set, a 0.1.0 node offers a separate connection for the archive.
+	// Ignored.
 	DataConnection bool `protobuf:"varint,2,opt,name=data_connection,json=dataConnection,proto3" json:"data_connection,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -2214,9 +2213,9 @@ type SaveSnapshotResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At most 256 KiB of the archive.
 	Chunk []byte `protobuf:"bytes,1,opt,name=chunk,proto3" json:"chunk,omitempty"`
-	// Set only by a 0.1.0 node, for a caller that set data_connection.
+	// Never set.
 	Ticket []byte `protobuf:"bytes,2,opt,name=ticket,proto3" json:"ticket,omitempty"`
-	// Set only by a 0.1.0 node, for a caller that set data_connection.
+	// Never set.
 	Taken         bool `protobuf:"varint,3,opt,name=taken,proto3" json:"taken,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2555,12 +2554,11 @@ type GateTraffic struct {
 	Requests *RequestCounts         `protobuf:"bytes,1,opt,name=requests,proto3" json:"requests,omitempty"`
 	// Mean time to the first body byte of the served inference requests; 0 if there were none.
 	FirstTokenMs uint64 `protobuf:"varint,2,opt,name=first_token_ms,json=firstTokenMs,proto3" json:"first_token_ms,omitempty"`
-	// The current load, sorted by group. Releases up to 0.3.0 report none.
+	// The current load, sorted by group.
 	Groups []*GroupLoad `protobuf:"bytes,3,rep,name=groups,proto3" json:"groups,omitempty"`
-	// The requests by group. Releases up to 0.4.0 report none.
+	// The requests by group.
 	ByGroup map[string]*GroupTraffic `protobuf:"bytes,4,rep,name=by_group,json=byGroup,proto3" json:"by_group,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Requests that got a 4xx. Those that got it from a model server are also in requests.served.
-	// Releases up to 0.5.0 report none of this and the following fields.
 	Refused uint64 `protobuf:"varint,5,opt,name=refused,proto3" json:"refused,omitempty"`
 	// Requests whose client left early. Those whose response had begun are also in requests.served.
 	Abandoned uint64 `protobuf:"varint,6,opt,name=abandoned,proto3" json:"abandoned,omitempty"`
@@ -2809,7 +2807,7 @@ type GroupLoad struct {
 	Queued uint32 `protobuf:"varint,3,opt,name=queued,proto3" json:"queued,omitempty"`
 	// Unset unless the gate's node has a model server of the group.
 	Server *ServerLoad `protobuf:"bytes,4,opt,name=server,proto3" json:"server,omitempty"`
-	// Requests that wait at the gate, because no server can take them. Releases up to 0.5.0 report none.
+	// Requests that wait at the gate, because no server can take them.
 	Held          uint32 `protobuf:"varint,5,opt,name=held,proto3" json:"held,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -1670,7 +1670,7 @@ type InstanceModel struct {
 	Step RolloutInstanceState `protobuf:"varint,6,opt,name=step,proto3,enum=hastate.v1.RolloutInstanceState" json:"step,omitempty"`
 	// Why it is not further, for people.
 	Reason string `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`
-	// As in Instance. Unset from releases up to 0.6.0.
+	// As in Instance.
 	Code          *string `protobuf:"bytes,8,opt,name=code,proto3,oneof" json:"code,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

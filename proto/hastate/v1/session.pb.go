@@ -202,8 +202,7 @@ type PutRequest struct {
 	// Only if there is no record.
 	IfAbsent bool `protobuf:"varint,4,opt,name=if_absent,json=ifAbsent,proto3" json:"if_absent,omitempty"`
 	// If not 0, must be the group's newest epoch, else Fenced. It replaces
-	// session.epoch, which after a Get is that of the last writer. A node before
-	// release 0.6.0 refuses a request that sets it.
+	// session.epoch, which after a Get is that of the last writer.
 	Epoch         uint64 `protobuf:"varint,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -15,9 +15,8 @@ trap 'rm -rf "$source"' EXIT
 git -C ../.. archive -o "$source/source.tar" "$commit"
 tar -xf "$source/source.tar" -C "$source"
 cp -r testdata/oldclient "$source"
-internal=github.com/hastate/hastate/internal
 go -C "$source" build -buildvcs=false -o "$directory/bin/" \
-  -ldflags "-X $internal/build.version=$version -X $internal/base/build.version=$version" \
+  -ldflags "-X github.com/hastate/hastate/internal/base/build.version=$version" \
   ./cmd/hanode ./cmd/hactl ./oldclient
 
 # The copy marks the build as complete, and shows when the client has changed.

@@ -4,7 +4,7 @@ package problem
 
 import "testing"
 
-func TestOlderID(t *testing.T) {
+func TestStableText(t *testing.T) {
 	for _, c := range []struct {
 		first  string
 		second string
@@ -18,8 +18,8 @@ func TestOlderID(t *testing.T) {
 		{"host 10.0.0.1, with 2 servers", "host 10.0.0.2, with 2 servers", false},
 		{"group 7b has no primary", "group 8b has no primary", false},
 	} {
-		if (OlderID(c.first) == OlderID(c.second)) != c.same {
-			t.Errorf("%+v: the keys are %q and %q", c, OlderID(c.first), OlderID(c.second))
+		if (stableText(c.first) == stableText(c.second)) != c.same {
+			t.Errorf("%+v: the keys are %q and %q", c, stableText(c.first), stableText(c.second))
 		}
 	}
 }
