@@ -222,7 +222,8 @@ func TestRetire_AHeldRequestReachesTheServerThroughTheSuccessor(t *testing.T) {
 		gatetest.Until(t, gatetest.Equals("held", old.Held, 1))
 		retiring.Follow(retiring.Table([]string{"default"}, nil))
 
-		next, successor := addReloadable(w, "n1", gatetest.Tell("n1", nil))
+		next := addReloadable(w, "n1", gatetest.Tell("n1", nil))
+		successor := next.Gate
 		w.Serve(next, 9)
 		table := successor.Table([]string{"default"}, map[string]routing.Peer{
 			"n1": {Address: next.Address, Pass: next.Gate.Pass()},
@@ -238,8 +239,9 @@ func TestRetire_AHeldRequestReachesTheServerThroughTheSuccessor(t *testing.T) {
 func TestRetire_StreamsLeaveADrainingPrimary(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
-		primary, quiescing := addReloadable(w, "n1", gatetest.NewHalfway(t, 12))
-		standby, _ := addReloadable(w, "n2", gatetest.NewHalfway(t, 0))
+		primary := addReloadable(w, "n1", gatetest.NewHalfway(t, 12))
+		quiescing := primary.Gate
+		standby := addReloadable(w, "n2", gatetest.NewHalfway(t, 0))
 		entry := addReloadable(w, "n3", gatetest.Echo)
 		retiring := entry.Gate
 		w.SetStandbys("n2")
@@ -289,7 +291,8 @@ func TestRetire_StreamsLeaveADrainingPrimary(t *testing.T) {
 func TestRoutingTable_SurvivesJSON(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
-		n, r := addReloadable(w, "n1", gatetest.Echo)
+		n := addReloadable(w, "n1", gatetest.Echo)
+		r := n.Gate
 		w.SetStandbys("n2")
 		w.Serve(n, 7)
 		peer := routing.Peer{Address: "host:1", Pass: "pass", Certificate: "\xff\x00\x80"}
