@@ -13,11 +13,11 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/testutil/faultnet"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/testcluster"
-	"github.com/hastate/hastate/transport"
 )
 
 // answer is the body of a probe.
@@ -136,7 +136,7 @@ func TestHTTP_NotReadyUntilShown(t *testing.T) {
 	leader := c.WaitLeader()
 	m := c.Others(leader)[0]
 	m.Crash()
-	var held []*transport.Held
+	var held []*faultnet.Held
 	for _, other := range c.Running() {
 		held = append(held, c.Network.HoldResponses(
 			raft.ServerID(m.ID),

@@ -21,11 +21,11 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/storage/logstore"
+	"github.com/hastate/hastate/internal/testutil/faultnet"
 	"github.com/hastate/hastate/internal/testutil/memdir"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/transport"
 )
 
 // Patience is how long Wait functions wait: far longer than a busy machine with
@@ -62,7 +62,7 @@ type Cluster struct {
 	options Options
 	dir     string
 	// Network is what the nodes talk over.
-	Network *transport.Network
+	Network *faultnet.Network
 	Members []*Member
 	monitor *monitor
 }
@@ -95,7 +95,7 @@ func New(tb testing.TB, o Options) *Cluster {
 			o.Profile = election.Lan
 		}
 	}
-	c := &Cluster{tb: tb, options: o, dir: memdir.New(tb), Network: transport.NewNetwork()}
+	c := &Cluster{tb: tb, options: o, dir: memdir.New(tb), Network: faultnet.New()}
 	var join []string
 	for range o.Nodes {
 		join = append(join, newAddress(tb))

@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 	"google.golang.org/grpc"
 
+	"github.com/hastate/hastate/internal/testutil/faultnet"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/transport"
 )
@@ -113,7 +114,7 @@ func (s *scene) mend(epoch uint64, elsewhere ...*Member) {
 	s.c.WaitPrimary(epoch)
 }
 
-func waitHeld(t *testing.T, held ...*transport.Held) {
+func waitHeld(t *testing.T, held ...*faultnet.Held) {
 	t.Helper()
 	wait.Until(t, Patience, func() error {
 		for _, h := range held {

@@ -19,6 +19,7 @@ import (
 	"github.com/hashicorp/raft"
 	"google.golang.org/grpc"
 
+	"github.com/hastate/hastate/internal/testutil/faultnet"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
@@ -115,13 +116,13 @@ type raftNode struct {
 
 type cluster struct {
 	tb    testing.TB
-	net   *Network
+	net   *faultnet.Network
 	nodes []*raftNode
 }
 
 func newCluster(tb testing.TB, n int) *cluster {
 	tb.Helper()
-	c := &cluster{tb: tb, net: NewNetwork()}
+	c := &cluster{tb: tb, net: faultnet.New()}
 	addresses := make(map[raft.ServerID]string)
 	var servers []raft.Server
 	var listeners []net.Listener

@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/testutil/faultnet"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
@@ -151,7 +152,7 @@ func TestQuorumSentAt(t *testing.T) {
 
 // A response counts for the time its request left, however late it comes back.
 func TestEvidenceIsOfTheSendTime(t *testing.T) {
-	m, net, now := newMesh(), NewNetwork(), &clock.Fake{}
+	m, net, now := newMesh(), faultnet.New(), &clock.Fake{}
 	now.Advance(time.Second)
 	a := m.add(t, "n1", func(o *Options) { o.Clock, o.Fault, o.Heartbeat = now, net, time.Minute })
 	b := m.add(t, "n2", nil)

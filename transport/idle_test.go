@@ -13,13 +13,14 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/internal/testutil/faultnet"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // leading is a leader with one follower, whose Raft does what it does while nothing happens.
 type leading struct {
 	t        *testing.T
-	net      *Network
+	net      *faultnet.Network
 	a        *Transport
 	raft     *fakeRaft
 	pipeline raft.AppendPipeline
@@ -30,7 +31,7 @@ type leading struct {
 func lead(t *testing.T, heartbeat time.Duration, options ...func(*Options)) *leading {
 	t.Helper()
 	m := newMesh()
-	l := &leading{t: t, net: NewNetwork(), raft: &fakeRaft{state: raft.Leader, term: 5}}
+	l := &leading{t: t, net: faultnet.New(), raft: &fakeRaft{state: raft.Leader, term: 5}}
 	l.a = m.add(t, "n1", func(o *Options) {
 		o.Fault, o.Heartbeat = l.net, heartbeat
 		for _, set := range options {

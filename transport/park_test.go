@@ -9,6 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/hastate/hastate/internal/testutil/faultnet"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
@@ -127,7 +128,7 @@ func TestParkingEnds(t *testing.T) {
 
 // An append of a term in which this node does not lead is not sent.
 func TestOldTermIsNotSent(t *testing.T) {
-	m, net := newMesh(), NewNetwork()
+	m, net := newMesh(), faultnet.New()
 	a := m.add(t, "n1", func(o *Options) { o.Fault = net })
 	answer(t, m.add(t, "n2", nil), accept)
 	(&fakeRaft{state: raft.Leader, term: 6}).bind(a)

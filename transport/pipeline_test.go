@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/hastate/hastate/internal/testutil/faultnet"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
@@ -239,7 +240,7 @@ func TestPipelineOff(t *testing.T) {
 func TestLargeAppendsAreSplit(t *testing.T) {
 	for _, kind := range []string{KindAppend, KindPipeline} {
 		t.Run(kind, func(t *testing.T) {
-			m, net := newMesh(), NewNetwork()
+			m, net := newMesh(), faultnet.New()
 			a := m.add(t, "n1", func(o *Options) { o.Fault, o.SplitBytes = net, 2*(48+4) })
 			b := m.add(t, "n2", nil)
 			f := &follower{}

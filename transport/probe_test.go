@@ -13,13 +13,14 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/hastate/hastate/internal/testutil/faultnet"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // probing is a leader of term 5 that says nothing by itself, and whose followers have entry 7.
 type probing struct {
 	t         *testing.T
-	net       *Network
+	net       *faultnet.Network
 	a         *Transport
 	pipelines map[raft.ServerID]*pipeline
 	// appends are those that the followers get after the first.
@@ -35,7 +36,7 @@ type probed struct {
 func newProbing(t *testing.T, hours ...int64) *probing {
 	t.Helper()
 	m := newMesh()
-	p := &probing{t: t, net: NewNetwork(), pipelines: map[raft.ServerID]*pipeline{}, appends: make(chan probed, 64)}
+	p := &probing{t: t, net: faultnet.New(), pipelines: map[raft.ServerID]*pipeline{}, appends: make(chan probed, 64)}
 	p.a = m.add(t, "n1", func(o *Options) { o.Fault, o.Heartbeat = p.net, time.Hour })
 	(&fakeRaft{state: raft.Leader, term: 5}).bind(p.a)
 	var consumers sync.WaitGroup

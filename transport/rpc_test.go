@@ -18,6 +18,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/testutil/faultnet"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
@@ -241,7 +242,7 @@ func TestResponseOfAnotherNode(t *testing.T) {
 
 // A node that must not lead says nothing that could keep or make it leader.
 func TestNotServing(t *testing.T) {
-	m, net := newMesh(), NewNetwork()
+	m, net := newMesh(), faultnet.New()
 	var serving atomic.Bool
 	a := m.add(t, "n1", func(o *Options) {
 		o.Serving, o.Fault, o.Heartbeat = serving.Load, net, 20*time.Millisecond

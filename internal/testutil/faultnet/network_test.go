@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package transport
+package faultnet
 
 import (
 	"context"
@@ -24,7 +24,7 @@ func soon(t *testing.T) context.Context {
 }
 
 func TestNetworkDirections(t *testing.T) {
-	n := NewNetwork()
+	n := New()
 	blocked := func(f func(context.Context, raft.ServerID, raft.ServerID, string) error, from, to raft.ServerID) bool {
 		return status.Code(f(soon(t), from, to, "x")) == codes.DeadlineExceeded
 	}
@@ -70,9 +70,9 @@ func TestNetworkDirections(t *testing.T) {
 
 // What waits at a cut link gets through when it is healed.
 func TestNetworkHealReleases(t *testing.T) {
-	n := NewNetwork()
+	n := New()
 	n.Cut("n1", "n2")
-	ctx, cancel := context.WithTimeout(context.Background(), long)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	done := make(chan error, 1)
 	go func() { done <- n.Before(ctx, "n1", "n2", "x") }()
@@ -87,7 +87,7 @@ func TestNetworkHealReleases(t *testing.T) {
 }
 
 func TestNetworkDelay(t *testing.T) {
-	n := NewNetwork()
+	n := New()
 	n.Delay("n1", "n2", 30*time.Millisecond)
 	began := time.Now()
 	if err := n.Before(context.Background(), "n1", "n2", "x"); err != nil {
@@ -107,9 +107,9 @@ func TestNetworkDelay(t *testing.T) {
 
 // A held response is delivered on release, through a link that is cut by then.
 func TestNetworkHold(t *testing.T) {
-	n := NewNetwork()
+	n := New()
 	h := n.HoldResponses("n1", "n2", "x", "y")
-	ctx, cancel := context.WithTimeout(context.Background(), long)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	if err := n.After(ctx, "n1", "n2", "z", nil); err != nil || h.Count() != 0 {
 		t.Fatalf("%v, %d held", err, h.Count())
@@ -120,7 +120,7 @@ func TestNetworkHold(t *testing.T) {
 	done := make(chan error, 2)
 	go func() { done <- n.After(ctx, "n1", "n2", "x", nil) }()
 	go func() { done <- n.After(ctx, "n1", "n2", "y", nil) }()
-	wait.Until(t, long, func() error {
+	wait.Until(t, time.Minute, func() error {
 		if h.Count() != 2 {
 			return errors.New("the responses are not held yet")
 		}
@@ -139,52 +139,5 @@ func TestNetworkHold(t *testing.T) {
 	}
 	if err := n.After(soon(t), "n1", "n2", "x", nil); status.Code(err) != codes.DeadlineExceeded {
 		t.Errorf("the link is cut, but %v", err)
-	}
-}
-
-// Streams are disturbed message by message.
-func TestNetworkAndStreams(t *testing.T) {
-	m, n := newMesh(), NewNetwork()
-	a := m.add(t, "n1", func(o *Options) { o.Fault = n })
-	b := m.add(t, "n2", nil)
-	answer(t, b, accept)
-	l := openPipeline(t, a)
-	send := func(prev uint64) raft.AppendFuture {
-		t.Helper()
-		f, err := l.AppendEntries(appendOf("n1", 5, prev, 1), &raft.AppendEntriesResponse{})
-		if err != nil {
-			t.Fatal(err)
-		}
-		return f
-	}
-	if err := send(0).Error(); err != nil {
-		t.Fatal(err)
-	}
-	<-l.Consumer()
-	h := n.HoldResponses("n1", "n2", KindPipeline)
-	f := send(1)
-	wait.Until(t, long, func() error {
-		if h.Count() != 1 {
-			return errors.New("the response is not held yet")
-		}
-		return nil
-	})
-	if len(l.Consumer()) != 0 {
-		t.Error("a response that is held was delivered")
-	}
-	h.Release()
-	if err := f.Error(); err != nil {
-		t.Fatal(err)
-	}
-	<-l.Consumer()
-	n.Refuse("n2", "n1") // responses are lost: the pipeline fails
-	if _, err := l.AppendEntries(appendOf("n1", 5, 2, 1), &raft.AppendEntriesResponse{}); err != nil {
-		t.Fatal(err)
-	}
-	if err := fail(t, l); status.Code(errors.Unwrap(errors.Unwrap(err))) != codes.Unavailable {
-		t.Error(err)
-	}
-	if n.Sent("n1", "n2", KindPipeline) < 3 {
-		t.Error("messages of the stream are not counted")
 	}
 }

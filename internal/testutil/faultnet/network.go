@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package transport
+// Package faultnet is a network that a test can cut, delay and heal.
+package faultnet
 
 import (
 	"context"
@@ -8,16 +9,14 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate/internal/base/retry"
 )
 
-// Network is a faulty network for tests: the FaultHook of all nodes of one
-// cluster. Its zero value is not usable; see NewNetwork. All methods may be
-// called at any time.
+// Network is the transport.FaultHook of all nodes of one cluster. Its zero value is not usable; see
+// New. All methods may be called at any time.
 //
 // A cut link loses nothing by itself: like TCP it holds messages until it is
 // healed or the caller's deadline has passed. Refuse makes a link fail at once
@@ -55,8 +54,8 @@ type hold struct {
 	held    int           // guarded by Network.mu
 }
 
-// NewNetwork returns a network in which every link is in order.
-func NewNetwork() *Network {
+// New returns a network in which every link is in order.
+func New() *Network {
 	return &Network{
 		changed: make(chan struct{}),
 		links:   make(map[link]condition),
@@ -226,7 +225,7 @@ func linger(ctx context.Context, d time.Duration) error {
 	return status.FromContextError(retry.Sleep(ctx, d)).Err()
 }
 
-// Before implements FaultHook.
+// Before implements transport.FaultHook.
 func (n *Network) Before(ctx context.Context, from, to raft.ServerID, kind string) error {
 	if err := n.pass(ctx, from, to); err != nil {
 		return err
@@ -243,7 +242,7 @@ func (n *Network) Before(ctx context.Context, from, to raft.ServerID, kind strin
 	return nil
 }
 
-// After implements FaultHook.
+// After implements transport.FaultHook.
 func (n *Network) After(ctx context.Context, from, to raft.ServerID, kind string, err error) error {
 	if err == nil {
 		if h := n.takeHold(from, to, kind); h != nil {
@@ -271,12 +270,4 @@ func (n *Network) takeHold(caller, callee raft.ServerID, kind string) *hold {
 		}
 	}
 	return nil
-}
-
-// DialOptions apply the network to a connection that is not of a Transport.
-func (n *Network) DialOptions(from, to raft.ServerID) []grpc.DialOption {
-	return []grpc.DialOption{
-		grpc.WithChainUnaryInterceptor(FaultUnaryInterceptor(n, from, to)),
-		grpc.WithChainStreamInterceptor(FaultStreamInterceptor(n, from, to)),
-	}
 }
