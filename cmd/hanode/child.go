@@ -204,15 +204,10 @@ func (s *server) checkContainer(command []string, kind string) error {
 	if warning := run.CacheWarning(facts.CacheDir, facts.CacheVariable, os.Getenv(facts.CacheVariable)); warning != "" {
 		s.log.Warn(warning)
 	}
-	const needsGate = "a model server in a container needs the fence 'gate', " +
-		"because its runtime may fail to kill it in time: " +
-		"add --gate-listen and --instance-fence gate, and publish the server's port on 127.0.0.1 only"
-	switch {
-	case s.gateFenced:
-	case filepath.Base(command[0]) == "env": // release 0.3.0 accepted it
-		s.log.Warn(needsGate)
-	default:
-		return errors.New(needsGate)
+	if !s.gateFenced {
+		return errors.New("a model server in a container needs the fence 'gate', " +
+			"because its runtime may fail to kill it in time: " +
+			"add --gate-listen and --instance-fence gate, and publish the server's port on 127.0.0.1 only")
 	}
 	return nil
 }

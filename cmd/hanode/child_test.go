@@ -6,6 +6,7 @@ package main
 
 import (
 	"os"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -23,10 +24,12 @@ func TestConfigCheck_ContainerNeedsGateFence(t *testing.T) {
 		args := "config check --node-id=n1 --listen=127.0.0.1:7001 --bootstrap-expect=1 --instance-kind=vllm " +
 			"--instance-target=http://127.0.0.1:8000 " +
 			flags
-		code, _, stderr := hanode(append(strings.Fields(args), "--data-dir", dir, "--", dir+"/docker", "run",
-			"image")...)
-		if code != want || strings.Contains(stderr, "needs the fence 'gate'") != (want == exitUsage) {
-			t.Errorf("%s: exit %d, %s", flags, code, stderr)
+		for _, command := range [][]string{{dir + "/docker"}, {"env", "A=b", dir + "/docker"}} {
+			all := slices.Concat(strings.Fields(args), []string{"--data-dir", dir, "--"}, command)
+			code, _, stderr := hanode(append(all, "run", "image")...)
+			if code != want || strings.Contains(stderr, "needs the fence 'gate'") != (want == exitUsage) {
+				t.Errorf("%s -- %s: exit %d, %s", flags, command, code, stderr)
+			}
 		}
 	}
 }
