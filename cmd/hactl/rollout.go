@@ -71,7 +71,7 @@ timeout, for you to restart the server and declare its version (--instance-versi
 		ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			var known bool
-			plan.Strategy, known = strategies[input.Keyword(strategy, "blue-green")]
+			plan.Strategy, known = strategies[input.Keyword(strategy)]
 			if !known {
 				return usagef("--strategy %q is not known: use rolling or blue-green", strategy)
 			}

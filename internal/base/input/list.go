@@ -8,8 +8,6 @@ import (
 	"slices"
 	"strings"
 	"unicode"
-
-	"go.yaml.in/yaml/v3"
 )
 
 var errArray = errors.New(`expected a JSON array of strings, such as ["systemctl", "restart", "vllm"]`)
@@ -23,8 +21,8 @@ func List(text string) []string {
 	return append([]string{}, strings.FieldsFunc(text, func(r rune) bool { return r == ',' || unicode.IsSpace(r) })...)
 }
 
-// Command parses a command in a flag or an environment variable: a JSON array, a YAML list in
-// brackets, or comma-separated words. No shell is involved.
+// Command parses a command in a flag or an environment variable: a JSON array, or
+// comma-separated words. No shell is involved.
 func Command(text string) ([]string, error) {
 	words := []string{}
 	for word := range strings.SplitSeq(text, ",") {
@@ -36,43 +34,35 @@ func Command(text string) ([]string, error) {
 	if len(words) == 0 || words[0] == "[" || !strings.HasPrefix(words[0], "[") {
 		return words, nil
 	}
-	return array(text)
+	return jsonWords(text)
 }
 
-// array parses a list in brackets. Every item is kept as it was written, also "null" and "1.0".
-func array(text string) ([]string, error) {
-	var words []string
-	var pointers []*string // a null leaves nil here, and would be an empty word
-	if json.Unmarshal([]byte(text), &pointers) == nil &&
-		!slices.Contains(pointers, nil) &&
-		json.Unmarshal([]byte(text), &words) == nil {
-		return words, nil
-	}
-	var items []yaml.Node
-	if !strings.HasSuffix(strings.TrimSpace(text), "]") || yaml.Unmarshal([]byte(text), &items) != nil {
+// jsonWords parses a JSON array of strings.
+func jsonWords(text string) ([]string, error) {
+	var items []*string // a null leaves nil here, and would otherwise be an empty word
+	if json.Unmarshal([]byte(text), &items) != nil || slices.Contains(items, nil) {
 		return nil, errArray
 	}
-	words = make([]string, len(items))
+	words := make([]string, len(items))
 	for i, item := range items {
-		if item.Kind != yaml.ScalarNode {
-			return nil, errArray
-		}
-		words[i] = item.Value
+		words[i] = *item
 	}
 	return words, nil
 }
 
-// shellCommand parses a command that a config file gives as one string: a JSON array, or else a
-// script for /bin/sh.
+// shellCommand parses a command that a config file gives as one string: a script for /bin/sh. It
+// refuses a list in that string, on which the shell would fail no earlier than in a failover.
 func shellCommand(text string) ([]string, error) {
 	fields := strings.Fields(text)
-	switch {
-	case len(fields) == 0:
+	if len(fields) == 0 {
 		return []string{}, nil
-	case fields[0] != "[" && fields[0] != "[[" && fields[0][0] == '[', fields[0] == "[" && json.Valid([]byte(text)):
-		return array(text)
+	}
+	isShellTest := (fields[0] == "[" || fields[0] == "[[") && !json.Valid([]byte(text))
+	switch {
+	case fields[0][0] == '[' && !isShellTest:
+		return nil, errors.New("this is a list inside a string: " +
+			"write the [brackets] right after the key, without quotes around them")
 	case strings.Contains(fields[0], ",") && !strings.ContainsAny(fields[0], `="'#`):
-		// The shell would look for a program with commas in its name, and not before a failover.
 		return nil, errors.New("a string is run by /bin/sh, which does not split at commas: " +
 			"separate the words with spaces, or write a list in [brackets]")
 	}

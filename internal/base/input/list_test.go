@@ -26,8 +26,6 @@ func TestCommand(t *testing.T) {
 		`["sh", "-c", "a, b", ""]`:            {"sh", "-c", "a, b", ""},
 		`["sh", "-c", "a >/dev/null \u0026"]`: {"sh", "-c", "a >/dev/null &"},
 		`["\/bin\/cat", "\/dev\/null"]`:       {"/bin/cat", "/dev/null"},
-		"[/bin/a, 1.0, null]":                 {"/bin/a", "1.0", "null"},
-		`["a", null]`:                         {"a", "null"},
 	} {
 		var got, again []string
 		if err := CommandValue(&got).Set(text); err != nil || !slices.Equal(got, want) {
@@ -37,7 +35,7 @@ func TestCommand(t *testing.T) {
 			t.Errorf("%q after a round trip: %q, %v", text, again, err)
 		}
 	}
-	for _, text := range []string{`["a", "b"`, `["a", ["b"]]`, `["a"] b`} {
+	for _, text := range []string{`["a", "b"`, `["a", ["b"]]`, `["a"] b`, `["a", null]`, "[/bin/a, b]"} {
 		if got, err := Command(text); err == nil {
 			t.Errorf("Command(%q) = %q, want an error", text, got)
 		}

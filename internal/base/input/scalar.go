@@ -101,18 +101,8 @@ func parseBool(text string) (bool, error) {
 	return false, errBool
 }
 
-// Keyword normalizes an enum value: lowercase, without surrounding space. If it equals one of
-// names apart from punctuation ("llama.cpp" and "llamacpp"), that name is returned.
-func Keyword(text string, names ...string) string {
-	text = strings.ToLower(strings.TrimSpace(text))
-	bare := strings.NewReplacer(".", "", "-", "", "_", "", " ", "")
-	for _, name := range names {
-		if bare.Replace(name) == bare.Replace(text) {
-			return name
-		}
-	}
-	return text
-}
+// Keyword normalizes an enum value: lowercase, without surrounding space.
+func Keyword(text string) string { return strings.ToLower(strings.TrimSpace(text)) }
 
 // Digest returns a SHA-256 digest in the lowercase form that the cluster compares. Other text is
 // returned unchanged.

@@ -66,14 +66,8 @@ func TestSize(t *testing.T) {
 }
 
 func TestKeyword(t *testing.T) {
-	for text, want := range map[string]string{
-		"llama.cpp":   "llamacpp",
-		"Llama-CPP":   "llamacpp",
-		"GRPC_health": "grpc-health",
-		" Other\r":    "other",
-		"":            "",
-	} {
-		if got := Keyword(text, "llamacpp", "grpc-health"); got != want {
+	for text, want := range map[string]string{"GRPC-health": "grpc-health", " Other\r": "other", "": ""} {
+		if got := Keyword(text); got != want {
 			t.Errorf("Keyword(%q) = %q, want %q", text, got, want)
 		}
 	}

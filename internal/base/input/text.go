@@ -3,28 +3,13 @@
 package input
 
 import (
-	"bytes"
-	"encoding/binary"
-	"unicode/utf16"
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 )
 
-const byteOrderMark = "\ufeff"
-
-// Text returns the content of a text file as UTF-8 without a leading byte order mark. It converts
-// UTF-16 with a byte order mark, which Windows PowerShell writes.
+// Text returns the content of a text file as UTF-8. A leading byte order mark selects the encoding,
+// and is removed.
 func Text(data []byte) []byte {
-	var order binary.ByteOrder
-	switch even := len(data)%2 == 0; {
-	case even && bytes.HasPrefix(data, []byte{0xff, 0xfe}):
-		order = binary.LittleEndian
-	case even && bytes.HasPrefix(data, []byte{0xfe, 0xff}):
-		order = binary.BigEndian
-	default:
-		return bytes.TrimPrefix(data, []byte(byteOrderMark))
-	}
-	units := make([]uint16, 0, len(data)/2)
-	for i := 2; i < len(data); i += 2 {
-		units = append(units, order.Uint16(data[i:]))
-	}
-	return []byte(string(utf16.Decode(units)))
+	text, _, _ := transform.Bytes(unicode.BOMOverride(transform.Nop), data) // these decoders refuse no input
+	return text
 }

@@ -33,7 +33,7 @@ const maxYAMLErrors = 10
 //
 //	size     an integer with size units
 //	list     a []string that may be one string; see List
-//	command  a []string that may be one string: a JSON array, or a script for /bin/sh
+//	command  a []string that may be one string, a script for /bin/sh
 func DecodeYAML(data []byte, out any) error {
 	data = Text(data)
 	parser := yaml.NewDecoder(bytes.NewReader(data))
@@ -193,8 +193,11 @@ func (d *decoder) unknownKey(mapping, at *yaml.Node, path, key string, names []s
 		}
 	}
 	hint := "valid keys: " + strings.Join(names, ", ")
-	if near := Keyword(key, names...); slices.Contains(names, near) {
-		hint = "did you mean " + near + "?"
+	bare := strings.NewReplacer(".", "", "-", "", "_", "", " ", "").Replace
+	for _, name := range names {
+		if bare(name) == bare(Keyword(key)) {
+			hint = "did you mean " + name + "?"
+		}
 	}
 	d.failf(at, path, "key %q is not known (%s)", key, hint)
 }

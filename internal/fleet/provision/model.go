@@ -82,7 +82,7 @@ var (
 
 // normalize checks a model, and gives each value one spelling.
 func (m *Model) normalize(group string, at position) error {
-	m.Preset = cmp.Or(input.Keyword(m.Preset, presetNames()...), m.impliedPreset())
+	m.Preset = cmp.Or(input.Keyword(m.Preset), m.impliedPreset())
 	if err := m.checkValues(group, at); err != nil {
 		return err
 	}

@@ -11,9 +11,7 @@ import (
 
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/base/input"
-	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/engine/kinds"
-	"github.com/hastate/hastate/internal/engine/preset"
 )
 
 // Normalized returns the options with enum values, addresses and URLs in their canonical form,
@@ -42,7 +40,7 @@ func (o Options) Normalized() Options {
 	o.Instances = slices.Clone(o.Instances)
 	for i := range o.Instances {
 		in := &o.Instances[i]
-		in.Kind = input.Keyword(in.Kind, append(preset.Names(), adapter.KindGRPC)...)
+		in.Kind = input.Keyword(in.Kind)
 		in.Fence = input.Keyword(in.Fence)
 		in.Target = kinds.Target(in.Kind, in.Target)
 		if o.Gate.Listen != "" { // without a gate the address is free text for clients
