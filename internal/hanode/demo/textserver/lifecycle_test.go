@@ -247,7 +247,7 @@ func TestInstance(t *testing.T) {
 	synctest.Test(t, testInstance)
 }
 
-func testInstance(t *testing.T) { //nolint:thelper // the body of a test
+func testInstance(t *testing.T) {
 	s := start(t, slow())
 	tokens := want(t, long)
 	in, err := adapter.Open(adapter.Config{
