@@ -30,8 +30,6 @@ const (
 	rebootPoll = 2 * time.Second
 )
 
-var errTooOld = errors.New("it does not have hastate 0.7.0 or later")
-
 // Drain takes a host's model servers out of service until Resume, and returns when they have exited.
 // It waits for their requests and jobs until the timeout.
 func Drain(ctx context.Context, options Options, name string, timeout time.Duration) error {
@@ -39,11 +37,8 @@ func Drain(ctx context.Context, options Options, name string, timeout time.Durat
 	if err != nil {
 		return err
 	}
-	if !h.unreachable() && h.facts["drains"] == "" {
-		return Error{
-			Cause:  fmt.Errorf("cannot drain %s: %w", h.Address, errTooOld),
-			Advice: "nothing was done: install it with 'hactl apply --package'",
-		}
+	if err := h.checkRelease(); err != nil {
+		return err
 	}
 	if h.unreachable() && !r.Force {
 		return Error{
@@ -301,10 +296,7 @@ func Resume(ctx context.Context, options Options, name string, timeout time.Dura
 // resumeServers runs the resume on the host, as soon as that is up and not about to go down.
 func (r *Run) resumeServers(ctx context.Context, h *host, deadline time.Time) error {
 	for waiting := false; ; waiting = true {
-		err := h.inspectErr
-		if err == nil && h.facts["drains"] == "" {
-			return errTooOld
-		}
+		err := cmp.Or(h.inspectErr, h.checkRelease())
 		if err == nil {
 			left := max(time.Second, time.Until(deadline).Round(time.Second))
 			err = h.change(ctx, r.report, drainScript, nil,

@@ -67,6 +67,7 @@ func (s *site) resume(file, host string) error {
 }
 
 func TestDrain_SurvivesRebootAndApply(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		file := chatFile("v1", "")
@@ -115,6 +116,7 @@ func TestDrain_SurvivesRebootAndApply(t *testing.T) {
 }
 
 func TestDrain_LockoutWaitsForNoStoppedNode(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		file := chatFile("v1", "")
@@ -134,6 +136,7 @@ func TestDrain_LockoutWaitsForNoStoppedNode(t *testing.T) {
 }
 
 func TestDrain_RolloutAndRestartWaitForNoStoppedNode(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		delete(s.machines, "witness") // it is another name of 10.0.0.3
@@ -151,6 +154,7 @@ func TestDrain_RolloutAndRestartWaitForNoStoppedNode(t *testing.T) {
 }
 
 func TestDrain_RefusedReloadNamesResume(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		file := chatFile("v1", "")
@@ -172,6 +176,7 @@ func TestDrain_RefusedReloadNamesResume(t *testing.T) {
 }
 
 func TestDrain_WarnsAndIsAudited(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		file := chatFile("v1", "")
@@ -202,6 +207,7 @@ func TestDrain_WarnsAndIsAudited(t *testing.T) {
 }
 
 func TestDrain_HostMissesAnApply(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		file := chatFile("v1", "")
@@ -228,6 +234,7 @@ func TestDrain_HostMissesAnApply(t *testing.T) {
 }
 
 func TestDrain_RefusesTheLastServerUnlessForced(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		file := chatFile("v1", "") + "    hosts: [10.0.0.1]\n"
@@ -246,6 +253,7 @@ func TestDrain_RefusesTheLastServerUnlessForced(t *testing.T) {
 }
 
 func TestDrain_OnlyOneOfTwoAtOnce(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		file := chatFile("v1", "")
@@ -266,6 +274,7 @@ func TestDrain_OnlyOneOfTwoAtOnce(t *testing.T) {
 }
 
 func TestHostAway_KeyNeedsNoForce(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		file := chatFile("v1", "")
@@ -291,11 +300,13 @@ func TestHostAway_KeyNeedsNoForce(t *testing.T) {
 }
 
 func TestHostAway_ReturnsWithOldWeights(t *testing.T) {
+	t.Parallel()
 	for name, version := range map[string]func(string) string{
 		"command": func(string) string { return "" },
 		"version": func(weights string) string { return "m:" + weights },
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				s := newSite(t)
 				delete(s.machines, "witness") // it is another name of 10.0.0.3
@@ -332,6 +343,7 @@ func TestHostAway_ReturnsWithOldWeights(t *testing.T) {
 }
 
 func TestHostAway_RemovalIsMentioned(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		file := chatFile("v1", "")

@@ -245,7 +245,6 @@ func (m *machine) describe() string {
 	for dir := range m.nodes {
 		text += " " + provision.ServerConfig{Dir: dir}.Unit() + ".service"
 	}
-	text += "\ndrains yes"
 	if m.drained {
 		text += "\ndrained servers"
 	}

@@ -17,9 +17,6 @@ fi
 if ! flock -n "$HOST_LOCK" true; then
   echo busy yes
 fi
-if hanode install --help 2>/dev/null | grep -q -- --force-restart; then
-  echo drains yes
-fi
 if [ -e "$CONFIG_DIR/hanode.yaml" ] && [ -e "$CONFIG_DIR/.drained-node" ]; then
   echo drained node
 elif [ -e "$CONFIG_DIR/hanode.yaml" ] && [ -e "$CONFIG_DIR/.drained" ]; then
