@@ -120,7 +120,6 @@ type Node struct {
 	// virtualAddress is nil without a gate.
 	virtualAddress *vip.Address
 
-	gateReloader *proxy.Reloader
 	stopGate     func() error
 	reloadWanted chan struct{}
 	kept         keptRoles

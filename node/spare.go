@@ -14,7 +14,7 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/tasks"
 	"github.com/hastate/hastate/internal/engine/adapter"
-	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/rollout"
 	"github.com/hastate/hastate/internal/primary/spare"
@@ -225,7 +225,7 @@ func (n *Node) serverLoad(group string) *pb.ServerLoad {
 
 // addOutlook adds to p whether a group has a spare, whether one has failed, and whether the group is
 // about to get a server, or another primary than a spare.
-func (n *Node) addOutlook(group string, p *proxy.Primary) {
+func (n *Node) addOutlook(group string, p *routing.Primary) {
 	expectsServer := false
 	expectsRestart := false
 	for _, in := range n.machine.Instances(group) {

@@ -8,7 +8,6 @@ import (
 	"github.com/hastate/hastate/internal/base/tasks"
 	"github.com/hastate/hastate/internal/cluster/reach"
 	"github.com/hastate/hastate/internal/engine/adapter"
-	"github.com/hastate/hastate/internal/gate/proxy"
 )
 
 // addTasks adds the main long-lived goroutines. A task is critical if the node cannot serve, stay
@@ -23,7 +22,6 @@ func (n *Node) addTasks() error {
 		add(tasks.NodeOptional, "serve the HTTP API", n.serveAPI)
 	}
 	if n.gate != nil {
-		n.gateReloader = proxy.NewReloader(n.gate)
 		add(tasks.NodeCritical, "serve the gate", n.serveGate)
 		add(tasks.NodeOptional, "check the gate's groups", func(ctx context.Context) error {
 			return n.missGroups(ctx, missEvery)

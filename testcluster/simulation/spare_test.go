@@ -11,7 +11,7 @@ import (
 
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/engine/adapter"
-	"github.com/hastate/hastate/internal/gate/proxy"
+	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/spare"
 	"github.com/hastate/hastate/internal/status/condition"
@@ -244,7 +244,7 @@ func (p *spareServer) drain(ctx context.Context, hurry func() bool) error {
 			primary, standbys := get(p.cluster, &p.primary), p.node.Standbys(group)
 			if primary.Node == p.name && len(standbys) > 0 && !p.runsLeased() {
 				p.update(func() {
-					p.primary = proxy.Primary{
+					p.primary = routing.Primary{
 						Node:   standbys[0],
 						Holder: standbys[0],
 						Epoch:  primary.Epoch + 1,

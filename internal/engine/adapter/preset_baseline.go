@@ -27,7 +27,7 @@ func (c Config) trackerConfig() tracker.Config {
 		limits.CanaryEvery = -1 // there is no request to send
 	}
 	return tracker.Config{
-		Limits:       tracker.Limits(limits),
+		Limits:       limits,
 		TrustsCanary: c.Canary.Path != "" || c.Server != nil || kinds.Of(c.Kind).Generic,
 		SmallCache:   !kinds.Of(c.Kind).PagedCache,
 		Gated:        c.Work != nil && c.Fence == FenceGate,

@@ -138,7 +138,7 @@ func (r *Run) noteOldFiles(next *revision.Revision) {
 // resumeAdvice returns the remedy for a reload that was refused because its requests could not move
 // to a drained host. For any other failure of a step, it returns "".
 func (r *Run) resumeAdvice(step *Step, err error) string {
-	// The node's error arrives only as the output of a script. See proxy.Reloader.Quiesce.
+	// The node's error arrives only as the output of a script. See proxy.Gate.Quiesce.
 	if !strings.Contains(err.Error(), "did not finish or move to another server") {
 		return ""
 	}
