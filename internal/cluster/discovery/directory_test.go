@@ -33,7 +33,13 @@ func TestHello_OnlyMembersGetTheDirectory(t *testing.T) {
 		)
 		reply, err := n.Hello(
 			metadata.NewIncomingContext(t.Context(), md),
-			&peerpb.HelloRequest{FeatureLevel: feature.Highest, NodeId: c.from, ClusterId: c.cluster, BootId: "b", WantDirectory: true},
+			&peerpb.HelloRequest{
+				FeatureLevel:  feature.Highest,
+				NodeId:        c.from,
+				ClusterId:     c.cluster,
+				BootId:        "b",
+				WantDirectory: true,
+			},
 		)
 		if err != nil || (reply.GetDirectory() != nil) != c.gets {
 			t.Errorf("%+v: %v, %v", c, reply.GetDirectory(), err)

@@ -66,7 +66,13 @@ func TestHello_OfAStranger(t *testing.T) {
 		t.Helper()
 		_, err := n.Hello(
 			t.Context(),
-			&peerpb.HelloRequest{FeatureLevel: feature.Highest, NodeId: id, Address: address, ClusterId: cluster, BootId: "b"},
+			&peerpb.HelloRequest{
+				FeatureLevel: feature.Highest,
+				NodeId:       id,
+				Address:      address,
+				ClusterId:    cluster,
+				BootId:       "b",
+			},
 		)
 		if err != nil {
 			t.Fatal(err)
@@ -102,7 +108,13 @@ func TestHello_OfItsTwin(t *testing.T) {
 	for cluster, want := range map[string]codes.Code{"": codes.AlreadyExists, "c1": codes.Unavailable} {
 		_, err := n.Hello(
 			t.Context(),
-			&peerpb.HelloRequest{FeatureLevel: feature.Highest, NodeId: n.cfg.NodeID, Address: "twin:1", ClusterId: cluster, BootId: "b"},
+			&peerpb.HelloRequest{
+				FeatureLevel: feature.Highest,
+				NodeId:       n.cfg.NodeID,
+				Address:      "twin:1",
+				ClusterId:    cluster,
+				BootId:       "b",
+			},
 		)
 		if got := status.Code(hastate.ToStatus(err)); got != want {
 			t.Errorf("one of cluster %q is told %v, want %v: %v", cluster, got, want, err)
@@ -116,7 +128,13 @@ func TestHello_OfANamesake(t *testing.T) {
 	n := inCluster(t)
 	_, err := n.Hello(
 		t.Context(),
-		&peerpb.HelloRequest{FeatureLevel: feature.Highest, NodeId: n.cfg.NodeID, Address: "there:1", ClusterId: "another", BootId: "b"},
+		&peerpb.HelloRequest{
+			FeatureLevel: feature.Highest,
+			NodeId:       n.cfg.NodeID,
+			Address:      "there:1",
+			ClusterId:    "another",
+			BootId:       "b",
+		},
 	)
 	if got := status.Code(hastate.ToStatus(err)); got != codes.FailedPrecondition {
 		t.Errorf("it is told %v: %v", got, err)
@@ -194,7 +212,13 @@ func TestLearn_NoRoom(t *testing.T) {
 	for i := range datadir.MaxAddresses + 1 {
 		_, err := n.Hello(
 			t.Context(),
-			&peerpb.HelloRequest{FeatureLevel: feature.Highest, NodeId: fmt.Sprintf("x%d", i), Address: "x:1", BootId: "b", BootstrapExpect: 3},
+			&peerpb.HelloRequest{
+				FeatureLevel:    feature.Highest,
+				NodeId:          fmt.Sprintf("x%d", i),
+				Address:         "x:1",
+				BootId:          "b",
+				BootstrapExpect: 3,
+			},
 		)
 		if err != nil {
 			t.Fatal(err)
@@ -212,7 +236,12 @@ func TestHello_FoundersRememberFewWaitingNodes(t *testing.T) {
 	for i := range 2 * maxSurveyAddresses {
 		_, err := n.Hello(
 			t.Context(),
-			&peerpb.HelloRequest{FeatureLevel: feature.Highest, NodeId: fmt.Sprintf("x%d", i), Address: "x:1", BootId: "b"},
+			&peerpb.HelloRequest{
+				FeatureLevel: feature.Highest,
+				NodeId:       fmt.Sprintf("x%d", i),
+				Address:      "x:1",
+				BootId:       "b",
+			},
 		)
 		if err != nil {
 			t.Fatal(err)

@@ -69,7 +69,13 @@ func TestEnter_NoSecondCluster(t *testing.T) {
 	for to, bootstraps := range map[string]bool{"n1": false, "": true} {
 		n := opens(t, single(t.TempDir()))
 		md, _ := metadata.FromOutgoingContext(transport.Outgoing(t.Context(), "c1", "n2", raft.ServerID(to)))
-		hello := &peerpb.HelloRequest{FeatureLevel: feature.Highest, NodeId: "n2", Address: "127.0.0.1:1", ClusterId: "c1", BootId: "b"}
+		hello := &peerpb.HelloRequest{
+			FeatureLevel: feature.Highest,
+			NodeId:       "n2",
+			Address:      "127.0.0.1:1",
+			ClusterId:    "c1",
+			BootId:       "b",
+		}
 		if _, err := n.Hello(metadata.NewIncomingContext(t.Context(), md), hello); err != nil {
 			t.Fatal(err)
 		}

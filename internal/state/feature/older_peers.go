@@ -5,7 +5,7 @@ package feature
 import (
 	"errors"
 	"fmt"
-	"regexp"
+	"strings"
 )
 
 // Baseline is the level that every peer must support. A cluster raises itself to it.
@@ -13,8 +13,6 @@ const Baseline = Level4
 
 // ErrOlderPeer is the refusal of a program that is too old for a rolling upgrade or a rollback.
 var ErrOlderPeer = errors.New("older than 0.7.0: upgrade all nodes and gates to 0.7.0 first, and then to this release")
-
-var olderVersion = regexp.MustCompile(`^v?0\.[1-6]\.\d+$`)
 
 // RefuseOlder returns ErrOlderPeer for a program, such as "node n1".
 func RefuseOlder(who string) error { return fmt.Errorf("%s is %w", who, ErrOlderPeer) }
@@ -30,7 +28,10 @@ func CheckNode(id string, supported uint32) error {
 // CheckVersion refuses a program that reports no level, by its version. A build that is not a
 // release passes.
 func CheckVersion(who, version string) error {
-	if olderVersion.MatchString(version) {
+	var minor, patch int
+	_, err := fmt.Sscanf(strings.TrimPrefix(version, "v")+"\n", "0.%d.%d\n", &minor, &patch)
+	isRelease := err == nil
+	if isRelease && minor > 0 && minor < 7 {
 		return RefuseOlder(who)
 	}
 	return nil
