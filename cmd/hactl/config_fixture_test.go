@@ -8,8 +8,7 @@ import (
 	"testing"
 )
 
-// Release 0.6.0 wrote the fixture. Release 0.5.0 can read it, so hactl must also keep writing it
-// this way.
+// The last release must be able to read what hactl writes, so the fixtures come out unchanged.
 func TestFixture_SSHContexts(t *testing.T) {
 	paths, err := filepath.Glob("../../internal/testutil/compat/testdata/*/contexts.yaml")
 	if err != nil || len(paths) == 0 {

@@ -86,7 +86,7 @@ func isRuntime(word string) bool {
 
 // Parse returns nil if the command's program is not docker or podman, directly or after
 // "env NAME=VALUE...". It returns an error if the command cannot be supervised, such as
-// "docker compose up" or "ssh". After env, such a command counts as a wrapper, as in release 0.3.0.
+// "docker compose up" or "ssh". After env, such a command counts as a wrapper.
 func Parse(command []string) (*Run, error) {
 	at := slices.IndexFunc(command, func(word string) bool {
 		return filepath.Base(word) != "env" && !strings.Contains(word, "=")

@@ -157,13 +157,10 @@ func (l *Log) History() History {
 	return history
 }
 
-// Adopt continues the history of a running server. Releases up to 0.5.0 pass an empty one.
+// Adopt continues the history of a running server.
 func (l *Log) Adopt(history History) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if history.Starts == 0 {
-		history = History{Starts: 1, UpSince: time.Now()}
-	}
 	l.history = history
 }
 

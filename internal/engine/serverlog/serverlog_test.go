@@ -78,7 +78,7 @@ func TestProblem_IsThreeCrashesInAnHour(t *testing.T) {
 func TestAdopt(t *testing.T) {
 	const withCrash = `{"Starts":2,"UpSince":"2020-01-01T00:00:01Z","Events":[` +
 		`{"At":"2020-01-01T00:00:00Z","Kind":"crashed","Reason":"exit code 1","Returned":"2020-01-01T00:00:09Z"}]}`
-	for text, crashes := range map[string]int{`{}`: 0, withCrash: 1} {
+	for text, crashes := range map[string]int{`{"Starts":1,"UpSince":"2020-01-01T00:00:01Z"}`: 0, withCrash: 1} {
 		var history History
 		if err := json.Unmarshal([]byte(text), &history); err != nil {
 			t.Fatal(err)

@@ -31,9 +31,8 @@ const (
 	CauseAnswers = "answers"
 )
 
-// OverPrompt is in the reason of a stall that a long prompt could have caused. Nodes up to release
-// 0.6.0 look for it.
-const OverPrompt = "longer than a prompt may take"
+// overPrompt is in the reason of a stall that a long prompt could have caused.
+const overPrompt = "longer than a prompt may take"
 
 // ReasonStalled is the reason of a server that is ejected for a stall.
 const ReasonStalled = "stalled: its requests get no output"
@@ -149,7 +148,7 @@ func (t *Tracker) whyRestart() (code condition.Code, cause, reason string) {
 	case t.stall.restart:
 		return t.describeStall()
 	case engine != "":
-		reason := fmt.Sprintf("engine %s made no progress for %v, %s", engine, t.cfg.Prefill, OverPrompt)
+		reason := fmt.Sprintf("engine %s made no progress for %v, %s", engine, t.cfg.Prefill, overPrompt)
 		return condition.StalledInPrompt, CausePrefill, reason
 	case !t.faultNeedsRestart():
 		return condition.None, "", ""
@@ -170,7 +169,7 @@ func (t *Tracker) describeStall() (code condition.Code, cause, reason string) {
 		return condition.Stalled, CauseCanary, fmt.Sprintf(format, t.cfg.Canaries, limit, t.canary.missedError)
 	case t.stall.inPrompt:
 		const format = "the engine made no progress for %v, %s: if it can take that long, raise --instance-stall-prefill"
-		return condition.StalledInPrompt, CausePrefill, fmt.Sprintf(format, limit, OverPrompt)
+		return condition.StalledInPrompt, CausePrefill, fmt.Sprintf(format, limit, overPrompt)
 	}
 	const format = "the engine made no progress for %v while generating tokens; step counter stuck at %d"
 	return condition.Stalled, CauseDecode, fmt.Sprintf(format, limit, t.counters.latest.Steps)
