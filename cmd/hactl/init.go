@@ -14,6 +14,7 @@ import (
 
 	"github.com/hastate/hastate/internal/backup/backupstore"
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/engine/kinds"
 	"github.com/hastate/hastate/internal/fleet/provision"
 )
 
@@ -61,7 +62,7 @@ host, and later add or replace hosts in it.`,
 				command = append([]string{"env"}, command...)
 			}
 			r.Command = command
-			r.Preset = input.Keyword(r.Preset)
+			r.Preset = kinds.ParseName(r.Preset)
 			r.Hosts = input.List(strings.Join(r.Hosts, ","))
 			r.Witnesses = input.List(strings.Join(r.Witnesses, ","))
 			return a.initCluster(r, dryRun)

@@ -20,7 +20,7 @@ func TestInputForms(t *testing.T) {
 		{"group set chat --session-value-bytes 128KiB --yes -o json", "131072"},
 		{"rollout start chat llama:v7 --strategy Blue-Green -o json", "BLUE_GREEN"},
 		{"member add n4 127.0.0.1:7004/ -o json", `"127.0.0.1:7004"`},
-		{"preset show LlamaCpp", "llamacpp"},
+		{"preset show Llama.cpp", "llamacpp"},
 	} {
 		code, stdout, stderr := runHere(t, nil, strings.Fields(test[0])...)
 		if code != exitOK || !strings.Contains(stdout, test[1]) {

@@ -10,7 +10,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/engine/kinds"
 	"github.com/hastate/hastate/internal/engine/preset"
 )
@@ -78,7 +77,7 @@ func (a *app) presetShowCmd() *cobra.Command {
 		Args:              exactly(1),
 		ValidArgsFunction: cobra.FixedCompletions(preset.Names(), cobra.ShellCompDirectiveNoFileComp),
 		RunE: func(_ *cobra.Command, args []string) error {
-			p, err := preset.Find(input.Keyword(args[0]))
+			p, err := preset.Find(kinds.ParseName(args[0]))
 			if err != nil {
 				return adviceError{err, "see hactl preset list"}
 			}
@@ -133,7 +132,7 @@ Without --preset, the preset is detected. It ends with the server's lines for fl
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := a.within(cmd, preset.DefaultTimeout)
 			defer cancel()
-			name = input.Keyword(name)
+			name = kinds.ParseName(name)
 			cfg.Target = kinds.Target(name, args[0])
 			out := examined{Preset: name, Target: cfg.Target}
 			if name == "" {

@@ -35,7 +35,7 @@ join: a:1/, b:2
 listen: 127.0.0.1:9/
 snapshot: {log_bytes: 512MB}
 child: {log_bytes: 8MiB, window: 7d, stop_timeout: 0, restart: Never}
-instances: [{kind: LlamaCpp, target: "http://127.0.0.1:8080/v1/", demote: "echo a, b"}]
+instances: [{kind: llama.cpp, target: "http://127.0.0.1:8080/v1/", demote: "echo a, b"}]
 `
 	env, args := map[string]string{}, []string(nil)
 	for name, value := range map[string]string{
@@ -51,7 +51,7 @@ instances: [{kind: LlamaCpp, target: "http://127.0.0.1:8080/v1/", demote: "echo 
 		"child-window":       "7d",
 		"child-stop-timeout": "0",
 		"child-restart":      "Never",
-		"instance-kind":      "LlamaCpp",
+		"instance-kind":      "llama.cpp",
 		"instance-target":    "http://127.0.0.1:8080/v1/",
 		"instance-demote":    `["/bin/sh", "-c", "echo a, b"]`,
 	} {

@@ -72,12 +72,6 @@ def test_names_the_mistake(config_file, text, message):
     assert str(config_file) in str(error.value)
 
 
-def test_refuses_pem_blocks_on_one_line(tmp_path):
-    (tmp_path / "ca.pem").write_text("-----BEGIN CERTIFICATE-----\n-----END CERTIFICATE-----" * 2)
-    with pytest.raises(hastate.InvalidArgument, match="put a line break"):
-        hastate.TLS(ca=tmp_path / "ca.pem").credentials()
-
-
 def test_hactl_config_selects_the_file(config_file, monkeypatch):
     config_file.write_text(PLAIN)
     monkeypatch.setenv("HACTL_CONFIG", str(config_file.with_name("pod.yaml")))

@@ -13,11 +13,13 @@ import (
 
 const byteOrderMark = "\ufeff"
 
-// pemLineEnds turns each line end into a newline. In a bundle, a byte order mark begins the next file.
-var pemLineEnds = strings.NewReplacer("\r\n", "\n", "\r", "\n", byteOrderMark, "\n")
+// pemRepairs undoes what editors and cat(1) do to PEM files. encoding/pem would silently skip the
+// blocks concerned, which in a CA bundle means that one CA is not trusted.
+var pemRepairs = strings.NewReplacer(byteOrderMark, "\n", "\r\n", "\n", "\r", "\n", "----------BEGIN ",
+	"-----\n-----BEGIN ")
 
-// ReadPEM reads a PEM file, whose lines may be indented. It refuses two blocks on one line, which
-// encoding/pem would skip silently, so that a CA in a bundle would not be trusted.
+// ReadPEM reads a PEM file. It accepts byte order marks, UTF-16, any line ending, indented lines,
+// and files that were concatenated without a final newline.
 func ReadPEM(path string) ([]byte, error) {
 	data, err := os.ReadFile(path)
 	if err != nil {
@@ -27,12 +29,8 @@ func ReadPEM(path string) ([]byte, error) {
 		return nil, fmt.Errorf("%s is empty, so it holds no PEM certificate or key", path)
 	}
 	var clean []byte
-	for line := range strings.Lines(pemLineEnds.Replace(string(Text(data)))) {
-		if strings.Contains(line, "----------BEGIN ") {
-			return nil, fmt.Errorf("%s has a PEM block that begins on the last line of another: "+
-				"put a line break before -----BEGIN", path)
-		}
-		clean = append(clean, strings.TrimSpace(line)+"\n"...)
+	for line := range strings.Lines(pemRepairs.Replace(string(Text(data)))) {
+		clean = append(append(clean, strings.TrimSpace(line)...), '\n')
 	}
 	return clean, nil
 }

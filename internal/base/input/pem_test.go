@@ -23,7 +23,7 @@ func TestReadPEM_FindsEveryBlock(t *testing.T) {
 		"CRLF":             strings.ReplaceAll(a+b, "\n", "\r\n"),
 		"CR":               strings.ReplaceAll(a+b, "\n", "\r"),
 		"indented":         "  " + strings.ReplaceAll(a+b, "\n", " \n  "),
-		"no final newline": a + strings.TrimSpace(b),
+		"no final newline": strings.TrimSpace(a) + strings.TrimSpace(b),
 		"commented out":    a + "# " + strings.ReplaceAll(block("c"), "\n", "\n# ") + "\n" + b,
 	} {
 		path := filepath.Join(t.TempDir(), "ca.pem")
@@ -38,17 +38,6 @@ func TestReadPEM_FindsEveryBlock(t *testing.T) {
 		if err != nil || !slices.Equal(got, []string{"a", "b"}) {
 			t.Errorf("%s: blocks %q, %v", name, got, err)
 		}
-	}
-}
-
-func TestReadPEM_RefusesBlocksOnOneLine(t *testing.T) {
-	block := strings.TrimSpace(string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE"})))
-	path := filepath.Join(t.TempDir(), "ca.pem")
-	if err := os.WriteFile(path, []byte(block+block), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := ReadPEM(path); err == nil || !strings.Contains(err.Error(), "put a line break") {
-		t.Errorf("got %v", err)
 	}
 }
 

@@ -296,6 +296,16 @@ var table = []Kind{
 // All returns every row.
 func All() []Kind { return slices.Clone(table) }
 
+// ParseName returns the name of the kind that a user has written. Case does not matter, and
+// llama.cpp may go by its own name.
+func ParseName(text string) string {
+	name := input.Keyword(text)
+	if name == "llama.cpp" {
+		return "llamacpp"
+	}
+	return name
+}
+
 // Of returns the row of a preset. Any other name, such as that of the gRPC adapter, is a generic
 // kind.
 func Of(name string) Kind {

@@ -14,7 +14,6 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/engine/kinds"
 	"github.com/hastate/hastate/internal/engine/tracker"
 )
@@ -82,7 +81,7 @@ var (
 
 // normalize checks a model, and gives each value one spelling.
 func (m *Model) normalize(group string, at position) error {
-	m.Preset = cmp.Or(input.Keyword(m.Preset), m.impliedPreset())
+	m.Preset = cmp.Or(kinds.ParseName(m.Preset), m.impliedPreset())
 	if err := m.checkValues(group, at); err != nil {
 		return err
 	}

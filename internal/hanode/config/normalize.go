@@ -40,7 +40,7 @@ func (o Options) Normalized() Options {
 	o.Instances = slices.Clone(o.Instances)
 	for i := range o.Instances {
 		in := &o.Instances[i]
-		in.Kind = input.Keyword(in.Kind)
+		in.Kind = kinds.ParseName(in.Kind)
 		in.Fence = input.Keyword(in.Fence)
 		in.Target = kinds.Target(in.Kind, in.Target)
 		if o.Gate.Listen != "" { // without a gate the address is free text for clients

@@ -126,13 +126,9 @@ def _pem(path: str | os.PathLike[str] | None, kind: str) -> bytes | None:
     if not path:
         return None
     try:
-        text = _text(path).replace("\ufeff", "\n")
+        text = _text(path).replace("\ufeff", "\n").replace("----------BEGIN ", "-----\n-----BEGIN ")
     except (OSError, UnicodeError) as error:
         raise InvalidArgument(f"cannot read the TLS file {path}: {error}") from None
-    if "----------BEGIN " in text:
-        raise InvalidArgument(
-            f"{path} has a PEM block that begins on the last line of another: put a line break before -----BEGIN"
-        )
     if f"{kind}-----" not in text:
         raise InvalidArgument(f"{path} holds no PEM {kind.lower()}")
     return "".join(line.strip() + "\n" for line in text.splitlines()).encode()
