@@ -58,6 +58,7 @@ func filled(t *testing.T) string {
 }
 
 func TestOpenRefusesOtherProcess(t *testing.T) {
+	t.Parallel()
 	path := filled(t)
 	m := open(t, quiet(path))
 	defer func() { closeMachine(t, m) }()

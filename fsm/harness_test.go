@@ -15,10 +15,12 @@ import (
 
 	"github.com/hastate/hastate/internal/testutil/exhaustive"
 	"github.com/hastate/hastate/internal/testutil/statetest"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 func TestMain(m *testing.M) {
+	wait.SetParallel(8)
 	if exhaustive.Sampling() {
 		if err := flag.Set("rapid.checks", "20"); err != nil { // the default is 100
 			panic(err)

@@ -63,6 +63,7 @@ func TestWritable_ReadersKeepTheirPages(t *testing.T) {
 
 // TestWritable_IsLocked from the start to the end, and no longer.
 func TestWritable_IsLocked(t *testing.T) {
+	t.Parallel()
 	m := reopened(t)
 	refused := func(when string) {
 		t.Helper()

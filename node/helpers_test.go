@@ -5,7 +5,6 @@ package node
 import (
 	"context"
 	"errors"
-	"flag"
 	"net"
 	"sync"
 	"testing"
@@ -22,9 +21,7 @@ import (
 
 func TestMain(m *testing.M) {
 	// Most tests wait for elections and use little CPU.
-	if err := flag.Set("test.parallel", "8"); err != nil {
-		panic(err)
-	}
+	wait.SetParallel(8)
 	goleak.VerifyTestMain(m)
 }
 

@@ -45,6 +45,7 @@ func restore(t testing.TB, p *peer, backup []byte) error {
 }
 
 func TestRaftRestartsFromALiveSnapshot(t *testing.T) {
+	t.Parallel()
 	p := newPeer(t, "n1")
 	p.start(configuration(p))
 	cluster{p}.apply(1, 50)
@@ -68,6 +69,7 @@ func TestRaftRestartsFromALiveSnapshot(t *testing.T) {
 }
 
 func TestRaftRestoresABackup(t *testing.T) {
+	t.Parallel()
 	p := newPeer(t, "n1")
 	p.start(configuration(p))
 	cluster{p}.apply(1, 20)
@@ -127,6 +129,7 @@ func TestRaftRestoresABackup(t *testing.T) {
 // TestACrashBetweenReceivingAndRestoringIsFinishedAtStart: raft takes the state
 // machine to be at the snapshot's index after a restart, so it has to be.
 func TestACrashBetweenReceivingAndRestoringIsFinishedAtStart(t *testing.T) {
+	t.Parallel()
 	p := newPeer(t, "n1")
 	p.start(configuration(p))
 	cluster{p}.apply(1, 10)
@@ -174,6 +177,7 @@ func trio(t testing.TB) cluster {
 }
 
 func TestAFollowerThatFellBehindInstallsALiveSnapshot(t *testing.T) {
+	t.Parallel()
 	all := trio(t)
 	all.have(all.apply(1, 10))
 	behind := all.without(all.leader())[0]
@@ -210,6 +214,7 @@ func TestAFollowerThatFellBehindInstallsALiveSnapshot(t *testing.T) {
 }
 
 func TestARestoredBackupReachesAllNodes(t *testing.T) {
+	t.Parallel()
 	all := trio(t)
 	want := all.apply(1, 30)
 	leader := all.leader()
@@ -228,6 +233,7 @@ func TestARestoredBackupReachesAllNodes(t *testing.T) {
 // other entries where the leader's snapshot ends. Without ForgetDivergent it refuses
 // every append after the snapshot and is sent the snapshot for ever.
 func TestADivergentTailDoesNotLoop(t *testing.T) {
+	t.Parallel()
 	all := cluster{newPeer(t, "n1"), newPeer(t, "n2"), newPeer(t, "n3")}
 	stale, rest := all[2], all[:2]
 	conf := configuration(all...)
@@ -290,6 +296,7 @@ func TestADivergentTailDoesNotLoop(t *testing.T) {
 // TestACorruptedInstallLeavesTheFollowerAsItWas flips a bit of the first two archives
 // on their way: the follower refuses them, keeps its state and takes the third.
 func TestACorruptedInstallLeavesTheFollowerAsItWas(t *testing.T) {
+	t.Parallel()
 	all := trio(t)
 	all.have(all.apply(1, 10))
 	behind := all.without(all.leader())[0]

@@ -15,10 +15,14 @@ import (
 	"github.com/hashicorp/raft"
 	"go.uber.org/goleak"
 
+	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	wait.SetParallel(8)
+	goleak.VerifyTestMain(m)
+}
 
 // state is a Source with fixed bytes that counts its open streams.
 type state struct {

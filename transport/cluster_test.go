@@ -15,6 +15,7 @@ import (
 )
 
 func TestClusterPartition(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	c.apply(200)
 	c.equal()
@@ -68,6 +69,7 @@ func TestClusterOneWayPartition(t *testing.T) {
 // raft#612: a follower that rejects an append in the middle of a pipeline is
 // replicated to again.
 func TestClusterPipelineIsNotWedged(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	l := c.leader()
 	c.apply(50)
@@ -99,6 +101,7 @@ func TestClusterPipelineIsNotWedged(t *testing.T) {
 // What the others have of a leader that could not write it itself is theirs to keep, and nothing
 // waits for that write.
 func TestClusterLeaderCannotStore(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	c.apply(50)
 	var l *raftNode
@@ -172,6 +175,7 @@ func TestClusterLeadershipTransfer(t *testing.T) {
 
 // A node that is not fit to lead loses its leadership, and cannot get it back.
 func TestClusterLeaderIsWithheld(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	old := c.leader()
 	old.stalled.Store(true)

@@ -16,9 +16,14 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/test/bufconn"
+
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	wait.SetParallel(8)
+	goleak.VerifyTestMain(m)
+}
 
 const long = 10 * time.Second // far longer than anything takes
 

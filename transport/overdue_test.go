@@ -96,6 +96,7 @@ func (w *wire) Close() error {
 // TestOverdue_DeadConnection: the connection for appends is dead and says so to nobody,
 // while the peer answers over another one. It is made anew long before AppendTimeout.
 func TestOverdue_DeadConnection(t *testing.T) {
+	t.Parallel()
 	for name, depth := range map[string]int{"pipeline": 8, "single": 1} {
 		t.Run(name, func(t *testing.T) {
 			m, w := newMesh(), &wires{}

@@ -44,6 +44,7 @@ func TestCompat_Environment(t *testing.T) {
 }
 
 func TestCompat_ExitCodes(t *testing.T) {
+	t.Parallel()
 	var lines []string
 	addr := newFakeNode().serve(t)
 	for name, command := range map[string]string{

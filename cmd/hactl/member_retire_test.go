@@ -65,6 +65,7 @@ func (f *fakeMembers) RemoveMember(_ context.Context, req *pb.RemoveMemberReques
 }
 
 func TestMemberRetire(t *testing.T) {
+	t.Parallel()
 	stop := func(m *pb.Member) { m.Reachable, m.LastContactMs = false, 60_000 }
 	for name, c := range map[string]struct {
 		args          string

@@ -35,6 +35,7 @@ func servePaused(t *testing.T, statuses int32) (endpoint string) {
 }
 
 func TestStatus_Check(t *testing.T) {
+	t.Parallel()
 	const always = 1000
 	for _, c := range []struct {
 		args   string

@@ -79,6 +79,7 @@ func wantsTLS(t *testing.T, server, client tls.Certificate) grpc.ServerOption {
 }
 
 func TestTLS(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	ca, _, server := newCertificate(t, dir, "server", time.Hour)
 	cert, key, own := newCertificate(t, dir, "own", time.Hour)

@@ -13,10 +13,14 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	wait.SetParallel(8)
+	goleak.VerifyTestMain(m)
+}
 
 // fakeState is a replicated state that the test changes.
 type fakeState struct {

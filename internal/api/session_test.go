@@ -332,6 +332,7 @@ func (behindReader) ReadWithin(ctx context.Context, _ time.Duration) error {
 
 // TestSession_PipelineReadsOfANodeBehind: clients are sent away, and not held until it is there.
 func TestSession_PipelineReadsOfANodeBehind(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, "n1", func(c *Config) { c.Reader = behindReader{&world{}} })
 	r.lock(func() { r.rstate, r.leader = raft.Follower, "n2" })
 	p, err := pb.NewSessionServiceClient(r.conn).Pipeline(timed(t))

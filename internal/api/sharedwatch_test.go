@@ -92,6 +92,7 @@ func shared(
 // have, the watches of a stream get the last change of each session of their prefix, in order,
 // and no others.
 func TestSharedWatch_EachReaderGetsItsOwn(t *testing.T) {
+	t.Parallel()
 	const before, changes = 60, 600
 	r := newRig(t, "n1")
 	r.services.hubs.keep = 5
@@ -273,6 +274,7 @@ func TestSharedWatch_AWatchEndsAlone(t *testing.T) {
 // TestSharedWatch_Ends when a client gives two watches the same id, and when the node is out
 // of touch: then all its watches had better go elsewhere.
 func TestSharedWatch_Ends(t *testing.T) {
+	t.Parallel()
 	var away atomic.Bool
 	r := newRig(t, "n1", func(c *Config) { c.InTouch = func() bool { return !away.Load() } })
 	drain := func(stream grpc.BidiStreamingClient[pb.SharedWatchRequest, pb.SharedWatchResponse]) (err error) {

@@ -6,7 +6,6 @@ package process
 
 import (
 	"context"
-	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -14,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/hastate/hastate/internal/hanode/launch"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // hanodePath and hactlPath are the programs under test, enginePath plays a model server; all are
@@ -27,9 +27,7 @@ const mark = "HASTATE_PROCESS_TEST"
 // TestMain lets a few clusters run at once, since their tests mostly wait. Those that are about the
 // time that something takes are not parallel: they have the machine to themselves.
 func TestMain(m *testing.M) {
-	if err := flag.Set("test.parallel", "3"); err != nil {
-		panic(err)
-	}
+	wait.SetParallel(3)
 	os.Exit(run(m)) //nolint:forbidigo // a main like any other
 }
 

@@ -5,7 +5,6 @@ package adapter_test
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"net"
 	"os"
@@ -37,9 +36,7 @@ func TestMain(m *testing.M) {
 		runChild(addr)
 		return
 	}
-	if err := flag.Set("test.parallel", "8"); err != nil { // these tests mostly wait
-		panic(err)
-	}
+	wait.SetParallel(8) // these tests mostly wait
 	memnet.Install()
 	goleak.VerifyTestMain(m)
 }

@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -38,9 +37,7 @@ func TestMain(m *testing.M) {
 	if err := os.Setenv("GORACE", os.Getenv("GORACE")+" atexit_sleep_ms=0"); err != nil {
 		panic(err)
 	}
-	if err := flag.Set("test.parallel", "8"); err != nil { // these tests mostly wait
-		panic(err)
-	}
+	wait.SetParallel(8) // these tests mostly wait
 	goleak.VerifyTestMain(m)
 }
 

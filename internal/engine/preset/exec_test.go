@@ -72,6 +72,7 @@ func TestExecHangsInTheKernel(t *testing.T) {
 
 // A command that hangs is ended with all that it has started.
 func TestExecIsKilled(t *testing.T) {
+	t.Parallel()
 	file := filepath.Join(t.TempDir(), "pid")
 	s := open(t, "exec", Config{
 		Target:  script(t, fmt.Sprintf("sleep 60 & echo $! > %s; wait", file)),

@@ -170,6 +170,7 @@ func TestTLS_Renewed(t *testing.T) {
 
 // A server that accepts and never answers is silent as soon as the time is over, for every call.
 func TestNoAnswer(t *testing.T) {
+	t.Parallel()
 	url := serve(t, &fake{missing: hangs})
 	for _, name := range Names() {
 		if name == "exec" || name == "tcp" {

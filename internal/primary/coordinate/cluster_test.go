@@ -5,7 +5,6 @@ package coordinate_test
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -27,9 +26,7 @@ import (
 
 // TestMain lets a few tests run at once, since they mostly wait.
 func TestMain(m *testing.M) {
-	if err := flag.Set("test.parallel", "16"); err != nil {
-		panic(err)
-	}
+	wait.SetParallel(16)
 	goleak.VerifyTestMain(m)
 }
 

@@ -5,7 +5,6 @@ package holder_test
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -25,9 +24,7 @@ import (
 
 // TestMain lets a few tests run at once, since they mostly wait.
 func TestMain(m *testing.M) {
-	if err := flag.Set("test.parallel", "8"); err != nil {
-		panic(err)
-	}
+	wait.SetParallel(8)
 	goleak.VerifyTestMain(m)
 }
 

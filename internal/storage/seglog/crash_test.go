@@ -21,6 +21,7 @@ import (
 // not the others. The log must hold what it held before, or what it held after if every
 // sector got there, and must go on from there.
 func TestCrash_LeavesAllOrNothing(t *testing.T) {
+	t.Parallel()
 	rnd := exhaustive.Pick(fixedSeed(), seeded(t))
 	dir, m := filepath.Join(t.TempDir(), "log"), newModel()
 	l := open(t, dir)
@@ -122,6 +123,7 @@ func survivors(t *testing.T, files map[string][]byte, rnd *rand.Rand) string {
 
 // TestDamage_IsRefused flips bits: the log must be refused, or hold what it held.
 func TestDamage_IsRefused(t *testing.T) {
+	t.Parallel()
 	rnd := exhaustive.Pick(fixedSeed(), seeded(t))
 	dir, m := filepath.Join(t.TempDir(), "log"), newModel()
 	l := open(t, dir)

@@ -46,6 +46,7 @@ func TestDirect_NotInUserSpace(t *testing.T) {
 // TestBlocks_KeepWhatIsThere writes sectors one after the other, as in a file that was used
 // before, and goes on in the middle of a block as after a start.
 func TestBlocks_KeepWhatIsThere(t *testing.T) {
+	t.Parallel()
 	rnd := exhaustive.Pick(fixedSeed(), seeded(t))
 	path := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(path, bytes.Repeat([]byte{0xff}, 16<<20), fileMode); err != nil {

@@ -21,6 +21,7 @@ import (
 // TestLog_HoldsWhatItWasGiven compares a log with a dumb model, over many segments, and
 // after each reopening. Some segments are written through the page cache.
 func TestLog_HoldsWhatItWasGiven(t *testing.T) {
+	t.Parallel()
 	rnd := seeded(t)
 	dir, m := filepath.Join(t.TempDir(), "log"), newModel()
 	l := open(t, dir)
@@ -205,6 +206,7 @@ func TestLog_AnAppendLargerThanASegment(t *testing.T) {
 }
 
 func TestLog_IsLocked(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "log")
 	open(t, dir)
 	if l, err := Open(Options{Dir: dir}); !errors.Is(err, ErrLocked) {
@@ -247,6 +249,7 @@ func TestLog_Refuses(t *testing.T) {
 // TestLog_ReadersBesideCompaction: an entry that goes while it is read is not found, and
 // never another one, though its file is written to again.
 func TestLog_ReadersBesideCompaction(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "log")
 	l := open(t, dir)
 	var (

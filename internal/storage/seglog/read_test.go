@@ -18,6 +18,7 @@ import (
 
 // TestRead_Later goes on with a log before its older segments were read, or while they are.
 func TestRead_Later(t *testing.T) {
+	t.Parallel()
 	rnd := seeded(t)
 	dir, m := filepath.Join(t.TempDir(), "log"), newModel()
 	unread := 0

@@ -16,9 +16,14 @@ import (
 
 	"github.com/hashicorp/raft"
 	"go.uber.org/goleak"
+
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	wait.SetParallel(8)
+	goleak.VerifyTestMain(m)
+}
 
 func open(t testing.TB, dir string) *Log {
 	t.Helper()

@@ -6,7 +6,6 @@ import (
 	"compress/gzip"
 	"context"
 	"errors"
-	"flag"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -27,9 +26,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if err := flag.Set("test.parallel", "6"); err != nil { // the nodes mostly wait for their elections
-		panic(err)
-	}
+	wait.SetParallel(6) // the nodes mostly wait for their elections
 	m.Run()
 }
 

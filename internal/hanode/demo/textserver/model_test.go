@@ -6,7 +6,6 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
-	"flag"
 	"slices"
 	"strings"
 	"sync"
@@ -16,13 +15,12 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/testutil/memnet"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // TestMain lets several tests run at once, since they mostly wait.
 func TestMain(m *testing.M) {
-	if err := flag.Set("test.parallel", "8"); err != nil {
-		panic(err)
-	}
+	wait.SetParallel(8)
 	memnet.Install()
 	goleak.VerifyTestMain(m)
 }
