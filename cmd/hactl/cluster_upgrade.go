@@ -18,7 +18,7 @@ func (a *app) clusterCmd() *cobra.Command {
 	upgrade := &cobra.Command{
 		Use: "upgrade", Short: "Raise the cluster's feature level after all nodes are upgraded",
 		Long: `Raise the cluster's feature level to the highest that its nodes support. Every
-member, voter or replica, must be running and upgraded.
+member, voter or replica, must be upgraded.
 
 A cluster raises itself to level 4 as soon as every member supports that, so you
 normally do not need this command. It says which member is in the way.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/observe/describe"
+	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -57,6 +58,13 @@ func (a *app) fullStatus(cmd *cobra.Command) (*pb.StatusResponse, error) {
 	resp, err := a.askStatus(cmd, &pb.StatusRequest{AskOthers: true})
 	if err != nil {
 		return nil, err
+	}
+	// An older node does not report its problems with codes, so the cluster would seem healthy.
+	if len(resp.GetProblems()) > 0 && len(resp.GetProblemDetails()) == 0 {
+		id := resp.GetHeader().GetNodeId()
+		if err := feature.CheckNode(id, resp.GetFeatureLevels().GetMembers()[id]); err != nil {
+			return nil, err
+		}
 	}
 	for _, p := range a.mixedClusters(cmd.Context(), silentAfter) {
 		resp.Problems = slices.Insert(resp.Problems, 0, p.String())

@@ -21,6 +21,7 @@ import (
 
 	"github.com/hastate/hastate/internal/hanode/config"
 	"github.com/hastate/hastate/internal/hanode/reloader"
+	"github.com/hastate/hastate/node"
 )
 
 func newConfigCheckCommand() *cobra.Command {
@@ -67,14 +68,17 @@ Exit code 0 means valid (warnings go to standard error), 2 means invalid.`,
 
 // checkOptions runs the validation of runNode without its side effects.
 func checkOptions(ctx context.Context, o config.Options, stderr io.Writer) error {
-	_, err := checkedServer(ctx, o, stderr)
+	_, _, err := checkedServer(ctx, o, stderr)
 	return err
 }
 
 // checkReload tells the previous process whether this one could take over.
 func checkReload(ctx context.Context, o config.Options, r *reloader.Reloader) error {
-	server, err := checkedServer(ctx, o, io.Discard)
+	cfg, server, err := checkedServer(ctx, o, io.Discard)
 	if err != nil {
+		return err
+	}
+	if err := refuseOlderMembers(ctx, cfg); err != nil {
 		return err
 	}
 	if server == nil {
@@ -83,13 +87,14 @@ func checkReload(ctx context.Context, o config.Options, r *reloader.Reloader) er
 	return r.Check(o, server.Child, server.gateFenced)
 }
 
-// checkedServer is checkOptions. It also returns the server that the node would start, or nil.
-func checkedServer(ctx context.Context, o config.Options, stderr io.Writer) (*server, error) {
+// checkedServer is checkOptions. It also returns the node's configuration, and the server that the
+// node would start or nil.
+func checkedServer(ctx context.Context, o config.Options, stderr io.Writer) (node.Config, *server, error) {
 	childLog := o.Child.Log
 	o.Child.Log = "" // newServer would create the file
 	cfg, server, err := prepare(o, stderr)
 	if err != nil {
-		return nil, err
+		return cfg, nil, err
 	}
 	var errs []error
 	if server != nil {
@@ -111,7 +116,7 @@ func checkedServer(ctx context.Context, o config.Options, stderr io.Writer) (*se
 	}
 	traces, err := openTraces(ctx, &cfg) // an exporter connects only to send spans
 	traces.close()
-	return server, errors.Join(append(errs, err)...)
+	return cfg, server, errors.Join(append(errs, err)...)
 }
 
 // checkWritable reports whether the child's log file could be opened for appending.

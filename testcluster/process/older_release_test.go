@@ -7,6 +7,8 @@ package process
 import (
 	"fmt"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -18,6 +20,7 @@ import (
 // TestOlderRelease_IsRefused tries each way to mix this version with one that it cannot run beside.
 func TestOlderRelease_IsRefused(t *testing.T) {
 	old := filepath.Join(buildRelease(t, olderRelease), "hanode")
+	last := filepath.Join(buildRelease(t, lastRelease), "hanode")
 	t.Parallel() // after the build, which would starve the clusters of other tests
 	r := startReloadableWith(t, options{program: old}, "")
 	n1, n2, n3 := r.hosts[0], r.hosts[1], r.hosts[2]
@@ -37,8 +40,19 @@ func TestOlderRelease_IsRefused(t *testing.T) {
 	// A reload is refused, and the old process goes on.
 	stopLoad := r.load(t, 2)
 	r.install(t, hanodePath)
-	reloadNode(t, n1, feature.RefuseOlder("the running node").Error())
+	reloadNode(t, n1, feature.ErrOlderPeer.Error())
 	stopLoad()
+
+	// A node of the last release goes on too, with its roles and its server.
+	r.install(t, last)
+	reloadNode(t, n1, "")
+	r.waitWhole(t, 0)
+	running := reloadedFrom(last)
+	r.install(t, hanodePath)
+	reloadNode(t, n1, feature.RefuseOlder("node n2").Error())
+	if now := reloadedFrom(last); len(running) == 0 || !slices.Equal(now, running) {
+		t.Errorf("the refused reload has replaced the processes %v with %v", running, now)
+	}
 
 	// A node does not start among older members, and can go back.
 	stop(n1)
@@ -55,7 +69,18 @@ func TestOlderRelease_IsRefused(t *testing.T) {
 	// keep another from restarting.
 	stop(r.hosts...)
 	startWith(hanodePath, n1, n2)
-	awaitStatus(t, "node n3 does not respond: start it", n1, n2)
+	awaitStatus(t, "stays at feature level 3, because node n3 is older", n1, n2)
+	eventually(t, "the new version in the record of n1", func() error {
+		logs := n1.node.Tail() + n2.node.Tail()
+		if !regexp.MustCompile(`changed its version.* peer=n1`).MatchString(logs) {
+			return fmt.Errorf("the logs are:\n%s", logs)
+		}
+		// After a linearizable read, n1 has applied that record.
+		if read := runProgram(t, nil, hactlPath, "session", "list", "--endpoints", n1.grpc); read.code != 0 {
+			return fmt.Errorf("%v", read)
+		}
+		return nil
+	})
 	startWith(old, n3)
 	awaitStatus(t, feature.RefuseOlder("node n3").Error(), n1, n2)
 	eventually(t, "the suspension of n3", func() error {

@@ -16,17 +16,18 @@ import (
 	"github.com/hastate/hastate/internal/state/feature"
 )
 
-// TestRollback upgrades a loaded cluster and rolls it back twice: while a lost replica keeps it at
-// feature level 1, and after it has raised itself.
+// TestRollback upgrades a loaded cluster and rolls it back twice: while a lost replica of an older
+// release keeps it at feature level 1, and after it has raised itself.
 func TestRollback(t *testing.T) {
+	older := filepath.Join(buildRelease(t, olderRelease), "hanode")
 	u := startUpgrade(t, "--snapshot-interval", "200ms", "--snapshot-threshold", "50", "--snapshot-trailing", "20")
 	old := filepath.Join(u.release, "hanode")
 	n1, n2, n3 := u.hosts[0], u.hosts[1], u.hosts[2]
-	u.addLostReplica("n4")
+	u.addLostReplica("n4", older)
 
 	// Failovers work without the raise, whichever version leads.
 	u.replace(hanodePath, syscall.SIGTERM, n1, n2)
-	awaitStatus(t, "stays at feature level 1, because node n4 does not respond", n1, n2)
+	awaitStatus(t, "stays at feature level 1, because node n4 is older", n1, n2)
 	u.failOver(n3)
 	u.failOver(n1)
 	u.newHactl(n2, 1, "n4 is unreachable", "cluster", "upgrade", "--yes")
@@ -57,14 +58,14 @@ func TestRollback(t *testing.T) {
 	awaitStatus(t, levelLine(feature.Baseline), u.hosts...)
 }
 
-// addLostReplica lets a replica of the release join, and kills it.
-func (u *upgrade) addLostReplica(id string) {
+// addLostReplica lets a replica join, and kills it.
+func (u *upgrade) addLostReplica(id, binary string) {
 	at := addresses(u.t, 2)
-	replica := start(u.t, proc.Spec{Name: id, Path: filepath.Join(u.release, "hanode"), Args: []string{
+	replica := start(u.t, proc.Spec{Name: id, Path: binary, Args: []string{
 		"run", "--node-id", id, "--data-dir", u.t.TempDir(), "--listen", at[0], "--http-listen", at[1],
 		"--replica", "--join", u.hosts[0].grpc,
 	}})
-	awaitStatus(u.t, id+"=4", u.hosts...)
+	awaitStatus(u.t, id+"=3", u.hosts...)
 	kill(u.t, replica)
 }
 

@@ -81,7 +81,7 @@ func (m *Membership) founders(ctx context.Context, conf raft.Configuration) (rol
 }
 
 // Upgrade raises the cluster to the highest feature level of this binary, if every member
-// confirms now that it supports that level. No node joins through this leader meanwhile.
+// supports that level. No node joins through this leader meanwhile.
 func (m *Membership) Upgrade(ctx context.Context, req *pb.UpgradeClusterRequest) (*pb.UpgradeClusterResponse, error) {
 	if want := req.GetLevel(); want != 0 && want != feature.Highest {
 		return nil, refuse(
@@ -116,13 +116,16 @@ func (m *Membership) Upgrade(ctx context.Context, req *pb.UpgradeClusterRequest)
 	return resp, nil
 }
 
-// allSupport asks every member. An earlier answer does not count: the member may have been rolled
-// back since.
+// allSupport asks every member, because one may have been rolled back. For a member that does not
+// respond, what is last known counts. That is safe only for feature.Baseline: a member that has been
+// rolled back below it is refused in any case.
 func (m *Membership) allSupport(ctx context.Context, p *plan, level uint32) error {
 	var obstacles []string
 	for _, a := range m.askAll(ctx, p) {
 		if a.err != nil {
-			obstacles = append(obstacles, fmt.Sprintf("%s is unreachable (%v)", a.id, a.err))
+			if m.checkLastKnown(a.id) != nil || level > feature.Baseline {
+				obstacles = append(obstacles, fmt.Sprintf("%s is unreachable (%v)", a.id, a.err))
+			}
 		} else if supported := feature.Of(a.hello.GetFeatureLevel()); supported < level {
 			obstacles = append(obstacles,
 				fmt.Sprintf("%s supports only level %d (version %s)", a.id, supported, a.hello.GetVersion()))
@@ -177,7 +180,7 @@ func checkLevel(id string, supported uint32) error {
 	return nil
 }
 
-// ReadyForBaseline reports whether every member has said lately that it supports feature.Baseline.
+// ReadyForBaseline reports whether no member is known to be too old for feature.Baseline.
 func (m *Membership) ReadyForBaseline() bool {
 	_, index := m.cfg.State.Configuration()
 	return index > 0 && m.cfg.State.ClusterID() != "" && len(m.baselineObstacles()) == 0
@@ -196,21 +199,33 @@ func (m *Membership) LevelWarnings() []string {
 	return warnings
 }
 
-// baselineObstacles has a line for each member that is silent or too old.
+// baselineObstacles has a line for each member that is too old.
 func (m *Membership) baselineObstacles() (obstacles []string) {
 	conf, _ := m.cfg.State.Configuration()
 	for _, s := range conf.Servers {
 		if s.ID == m.cfg.ID {
 			continue
 		}
-		seen, ok := m.cfg.Seen(s.ID)
-		if !ok || seen.Age > seenFor {
-			obstacles = append(obstacles, fmt.Sprintf("node %s does not respond: start it, or remove it", s.ID))
-		} else if err := feature.CheckNode(string(s.ID), seen.FeatureLevel); err != nil {
+		if err := m.checkLastKnown(s.ID); err != nil {
 			obstacles = append(obstacles, err.Error())
 		}
 	}
 	return obstacles
+}
+
+// checkLastKnown refuses a member that was too old when this node last heard from it, or else when
+// it last recorded its version. A member that is merely down must not hold the level back, because
+// the records of model servers have no health codes below feature.Baseline.
+func (m *Membership) checkLastKnown(id raft.ServerID) error {
+	if seen, ok := m.cfg.Seen(id); ok {
+		return feature.CheckNode(string(id), seen.FeatureLevel)
+	}
+	for _, record := range m.cfg.State.Members() {
+		if record.GetNodeId() == string(id) {
+			return feature.CheckVersion("node "+string(id), record.GetVersion())
+		}
+	}
+	return nil
 }
 
 // FeatureLevels returns the levels of the cluster and its members as this node last heard them.

@@ -103,7 +103,10 @@ func TestUpgrade_NamesEveryObstacle(t *testing.T) {
 	w.upgraded("n2", "n3", "n4", "r1")
 	w.at[addr("n2")].FeatureLevel = 0 // rolled back since its last Hello
 	w.at[addr("n4")].NodeId = "other"
+	w.seen["n4"] = Seen{FeatureLevel: feature.Level3}
 	w.silence("r1")
+	delete(w.seen, "r1")
+	w.records["r1"] = &pb.Member{NodeId: "r1", Address: addr("r1"), Version: "v0.6.0"}
 	w.records["r2"] = &pb.Member{NodeId: "r2", Address: addr("r2")} // its join is in progress
 	w.newcomer("r2", addr("r2"))
 	w.at[addr("r2")].FeatureLevel = 0
@@ -111,6 +114,20 @@ func TestUpgrade_NamesEveryObstacle(t *testing.T) {
 	wantRefusal(t, err, "n2 supports only level 1", "n4 is unreachable", "r1 is unreachable",
 		"r2 supports only level 1")
 	if strings.Contains(err.Error(), "n3") || w.story() != "" {
+		t.Errorf("%v, did %q", err, w.story())
+	}
+}
+
+func TestUpgrade_DoesNotWaitForAMemberThatIsDown(t *testing.T) {
+	w := newWorld("n1", "n2", "n3")
+	w.add("r1", raft.Nonvoter)
+	w.upgraded("n2", "n3", "r1")
+	w.silence("n3")
+	w.silence("r1")
+	delete(w.seen, "r1") // it has been down since before this node started
+	w.records["r1"] = &pb.Member{NodeId: "r1", Address: addr("r1"), Version: "v0.7.0"}
+	_, err := newMembership(t, w).Upgrade(t.Context(), &pb.UpgradeClusterRequest{})
+	if err != nil || w.story() != "raise 4" {
 		t.Errorf("%v, did %q", err, w.story())
 	}
 }
@@ -177,7 +194,10 @@ func TestReadyForBaseline(t *testing.T) {
 	w.upgraded("n3")
 	check("")
 	w.silence("n2")
-	check("node n2 does not respond")
+	check("")
+	delete(w.seen, "n2")
+	w.records["n2"] = &pb.Member{NodeId: "n2", Version: "v0.6.0"}
+	check("node n2 is older than")
 
 	w.level = feature.Baseline
 	if got := m.LevelWarnings(); got != nil {

@@ -29,7 +29,10 @@ func TestJoin_WhoseIDHoldsALease(t *testing.T) {
 	w.leaseLeft = 3 * time.Second
 	m := newMembership(t, w)
 	join := func(id, address string) error {
-		_, err := m.Join(t.Context(), &peerpb.JoinRequest{FeatureLevel: feature.Highest, NodeId: id, Address: address, Empty: true})
+		_, err := m.Join(
+			t.Context(),
+			&peerpb.JoinRequest{FeatureLevel: feature.Highest, NodeId: id, Address: address, Empty: true},
+		)
 		return err
 	}
 	// The name of a host may have moved with its node, so that it says nothing when a lost replica

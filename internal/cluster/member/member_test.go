@@ -130,7 +130,16 @@ func TestJoin(t *testing.T) {
 	m := newMembership(t, w)
 	w.newcomer("n4", "n4:1")
 	join := func(id, address string, empty bool) error {
-		_, err := m.Join(t.Context(), &peerpb.JoinRequest{FeatureLevel: feature.Highest, NodeId: id, Address: address, Empty: empty, Version: "v1"})
+		_, err := m.Join(
+			t.Context(),
+			&peerpb.JoinRequest{
+				FeatureLevel: feature.Highest,
+				NodeId:       id,
+				Address:      address,
+				Empty:        empty,
+				Version:      "v1",
+			},
+		)
 		return err
 	}
 	// Before the cluster id is in the log there is nothing to be pinned to.

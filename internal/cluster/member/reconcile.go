@@ -55,7 +55,7 @@ func (m *Membership) pass(ctx context.Context) error {
 	return m.change(ctx, func(ctx context.Context, p *plan) error {
 		for _, s := range p.conf.Servers {
 			if want := m.wanted(p, s); want != nil && !proto.Equal(want, agreed(p.records[s.ID])) {
-				return m.record(ctx, want)
+				return m.update(ctx, p.records[s.ID], want)
 			}
 		}
 		for id := range p.records {
@@ -81,6 +81,18 @@ func (m *Membership) pass(ctx context.Context) error {
 		}
 		return cmp.Or(m.removeDeadVoter(ctx, p), last)
 	})
+}
+
+// update replaces a member's record, and logs an upgrade or a rollback.
+func (m *Membership) update(ctx context.Context, old, want *pb.Member) error {
+	if err := m.record(ctx, want); err != nil {
+		return err
+	}
+	if old.GetVersion() != "" && old.GetVersion() != want.GetVersion() {
+		m.cfg.Logger.Info("member has changed its version",
+			"peer", want.GetNodeId(), "from", old.GetVersion(), "to", want.GetVersion())
+	}
+	return nil
 }
 
 // caughtUp reports whether a replica may become a voter now. That one is still

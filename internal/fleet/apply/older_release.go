@@ -19,13 +19,8 @@ func (r *Run) refuseOlderRelease() error {
 			errs = append(errs, h.checkRelease())
 		}
 	}
-	// A node may still run a binary that has been replaced. One that is down can be removed.
-	for _, member := range r.status.GetMembers() {
-		level, known := r.status.GetFeatureLevels().GetMembers()[member.GetNodeId()]
-		if known && member.GetReachable() {
-			errs = append(errs, feature.CheckNode(member.GetNodeId(), level))
-		}
-	}
+	// A node may still run a binary that has been replaced.
+	errs = append(errs, feature.CheckMembers(r.status))
 	if err := errors.Join(errs...); err != nil {
 		return Error{
 			Cause:  err,

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // Baseline is the level that every peer must support. A cluster raises itself to it.
@@ -25,9 +27,23 @@ func CheckNode(id string, supported uint32) error {
 	return nil
 }
 
-// CheckVersion refuses a program that reports no level, by its version. A build that is not a
-// release passes.
+// CheckMembers refuses the members in a status that are too old. One that is down can be removed,
+// so it passes.
+func CheckMembers(status *pb.StatusResponse) error {
+	var errs []error
+	for _, member := range status.GetMembers() {
+		level, known := status.GetFeatureLevels().GetMembers()[member.GetNodeId()]
+		if known && member.GetReachable() {
+			errs = append(errs, CheckNode(member.GetNodeId(), level))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// CheckVersion refuses a program that reports no level, by its version. A build such as
+// v1.2.3-devel counts as the release that it names, and any other passes.
 func CheckVersion(who, version string) error {
+	version, _, _ = strings.Cut(version, "-devel")
 	var minor, patch int
 	_, err := fmt.Sscanf(strings.TrimPrefix(version, "v")+"\n", "0.%d.%d\n", &minor, &patch)
 	isRelease := err == nil

@@ -11,6 +11,7 @@ func TestCheckVersion(t *testing.T) {
 	for version, refused := range map[string]bool{
 		"v0.1.0":                               true,
 		"0.6.2":                                true,
+		"v0.6.0-devel-31eb4679":                true,
 		"v0.7.0":                               false,
 		"v0.10.0":                              false,
 		"v0.6.1-0.20270101000000-0123456789ab": false,
