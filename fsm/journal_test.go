@@ -244,7 +244,6 @@ func TestAFlushThatDidNotEndDoesNotCount(t *testing.T) {
 // TestJournalKeepsUp: flushes that each write more than sweepBytes, as under overload, do not
 // let the file grow for ever.
 func TestJournalKeepsUp(t *testing.T) {
-	t.Parallel()
 	path := filepath.Join(memoryDir(t), "state.db")
 	if err := createFile(path); err != nil {
 		t.Fatal(err)

@@ -59,7 +59,6 @@ func TestAStreamHoldsNothingUp(t *testing.T) {
 // TestAStreamEnds also when the file outgrows its address space: bbolt then waits for all who read,
 // and keeps others from beginning to.
 func TestAStreamEnds(t *testing.T) {
-	t.Parallel()
 	m := newMachine(t)
 	must(t, m, put("g", "s", "v"))
 	flush(t, m)

@@ -58,7 +58,7 @@ func adviseToWait(differences []problem.Problem) {
 	}
 }
 
-// adviceToRegister matches what package modeldigest adds to a server's reason.
+// adviceToRegister matches what adapter.WithDigests adds to a server's reason.
 var adviceToRegister = regexp.MustCompile(
 	`the model server was started with \S+, which is not registered: run hactl model register(; )?`,
 )

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package fsutil makes changes to files and directories durable.
+// Package fsutil makes changes to files and directories durable, and classifies their errors.
 package fsutil
 
 import (

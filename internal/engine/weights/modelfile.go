@@ -14,8 +14,6 @@ import (
 	"strings"
 )
 
-// This file computes the digest of a model on the local disk.
-
 // ErrNoWeights is returned for a path that is neither a file nor a directory of weights.
 var ErrNoWeights = errors.New("not a file, or a directory with .safetensors or .gguf files")
 

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package weights finds a model's files in the command of its server.
+// Package weights finds a model's files in the command of its server, and computes their digest.
 package weights
 
 import (

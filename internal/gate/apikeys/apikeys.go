@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package apikeys reads and reloads a file of named client keys.
+// Package apikeys reads and reloads a file of named client keys, and records in the cluster which
+// keys were removed.
 package apikeys
 
 import (

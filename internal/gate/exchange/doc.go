@@ -6,13 +6,13 @@
 //
 // # A request
 //
-// An [Exchange] is one request and its response. Package gate creates it, gives it a [Role], and
+// An [Exchange] is one request and its response. Package proxy creates it, gives it a [Role], and
 // runs the checks that fill in its facts. One of the halves then takes it and becomes its [Owner].
 //
 // The owner makes attempts. An [Attempt] is one try of the request at one model server.
 // [Exchange.NewRequest] builds its HTTP request, and it ends in [Exchange.Accept] if its response
 // goes to the client, or in [Exchange.Explain] if it has failed. The halves note what happens in
-// the [Result]. At the end, package gate passes the [Outcome] to [Owner.Record].
+// the [Result]. At the end, package proxy passes the [Outcome] to [Owner.Record].
 //
 // # Events
 //

@@ -28,7 +28,7 @@
 // # Goroutines and locking
 //
 // A request runs on its caller's goroutine. Gate.Run runs the warmer and two goroutines for each
-// server, which poll its capacity and its load. Package gate calls Gate.Check periodically. Events,
+// server, which poll its capacity and its load. Package proxy calls Gate.Check periodically. Events,
 // such as the end of a lease, arrive on other goroutines through Server.Raise.
 //
 // In a Server, slots.mu serializes the admission of balanced attempts and guards their

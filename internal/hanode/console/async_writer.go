@@ -9,8 +9,6 @@ import (
 	"time"
 )
 
-// This file is a writer that never blocks, for output that may have no reader.
-
 // AsyncWriter passes on what is written to it, in order, and never lets its caller wait. A node
 // logs before it demotes its model server: if the log goes to a pipe that nobody empties,
 // because the disk behind it hangs, the lease must end all the same. What does not fit

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package console has what the parts of hanode need to end with an error.
+// Package console has hanode's output: its final errors, and a writer that never blocks.
 package console
 
 import (

@@ -56,5 +56,5 @@
 // expire.
 //
 // A reload is no exception: the old process releases its epoch, and the leader grants a new one to
-// the next. Package sharedlease shows that lease to the old process's gate.
+// the next. A reload.LeaseTable shows that lease to the old process's gate.
 package holder

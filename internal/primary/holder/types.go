@@ -32,7 +32,7 @@ type Instance interface {
 	Demote(ctx context.Context, d Demotion) error
 }
 
-// These types of package instance pass between a holder and its instance.
+// These types of package adapter pass between a holder and its instance.
 type (
 	// Info is a server's description of itself.
 	Info = adapter.Info

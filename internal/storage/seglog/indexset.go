@@ -4,8 +4,6 @@ package seglog
 
 import "slices"
 
-// This file is a set of log indexes that consists of few runs.
-
 // IndexRun is a run of consecutive indexes, both ends included.
 type IndexRun struct{ First, Last uint64 }
 

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package gatetest runs whole gates for the tests of package gate and of its halves. Only tests
+// Package gatetest runs whole gates for the tests of package proxy and of its halves. Only tests
 // import it.
 //
 // A test makes a World, adds a Node for each gate, tells the World which one serves, and sends
