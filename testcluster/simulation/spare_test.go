@@ -319,6 +319,8 @@ func (c *cluster) runSpares() {
 					c.note(noJob, "%s: %s", p.name, s.Reason)
 					c.update(func() {
 						p.record = &pb.Instance{Group: p.group, NodeId: p.name, State: s.State, Reason: s.Reason}
+						p.record.Code = s.Code.Field()
+						p.record.SpareState = s.SpareState
 					})
 				}
 			})
@@ -416,6 +418,7 @@ func (c *cluster) canvass(ctx context.Context, name string, _ *peerpb.CanvassReq
 		status := get(c, &n.status)
 		r.State = status.State
 		r.Reason = status.Reason
+		r.Code = status.Code.Field()
 		r.RequestsRunning = status.InFlight
 		if _, up := c.engines[n.server].read(); !up {
 			r.Restarting = true
