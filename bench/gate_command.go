@@ -90,8 +90,8 @@ func runGate(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	return 0
 }
 
-func parseGate(args []string, stderr io.Writer) (gatePlan, error) {
-	p := gatePlan{}
+func parseGate(args []string, stderr io.Writer) (*gatePlan, error) {
+	p := &gatePlan{}
 	fs := newFlags("bench gate", stderr)
 	fronts := fs.String("fronts", strings.Join(front.Names(), ","), "what stands before the engine: nothing, the gate beside it, that of another node, others")
 	work := fs.String("work", "small,upload,stream,events,first-byte,chat,agent,tokens,memory,predict,predict-100kB,predict-5MB", "predict, predict-100kB and predict-5MB (JSON for a server that is not an LLM, through two hops), overload and overload-member (three times what a fleet can carry on one core, at its application gate or at a host; use them alone), small (requests of 200 bytes), upload (1 MiB each), stream (answers in chunks), events (16 clients read server-sent events), first-byte (time to the first event), chat and agent (the same for chat requests of 200 bytes and 100 kB), tokens (CPU time per token, with 200 streams of 30 tokens/s), memory (of the front during one long answer)")
