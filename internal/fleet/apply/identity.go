@@ -66,7 +66,8 @@ func (r *Run) checkIdentities() error {
 	}
 }
 
-// mustRefound reports whether a first run has failed, and the hosts have been corrected since.
+// mustRefound reports whether no host has a cluster's data, and the hosts have changed since the
+// first run. That run has failed, or all disks are lost.
 func (r *Run) mustRefound() bool {
 	return r.Plan.FoundersChanged() && r.Unreachable() == nil &&
 		!slices.ContainsFunc(r.allHosts(), (*host).hasClusterData)

@@ -5,12 +5,9 @@ package provision
 // IsVoter reports whether the file gives a node a vote.
 func (p *Plan) IsVoter(nodeID string) bool { return p.next.Hosts[nodeID].Voter }
 
-// FoundersChanged reports whether the cluster is not known to have formed, and could no longer form
-// from these files: it waits for all voters of the first run, and some have left the file.
+// FoundersChanged reports whether empty hosts could no longer form a cluster from these files: it
+// would wait for all voters of the first run, and some have left the file or are founders no more.
 func (p *Plan) FoundersChanged() bool {
-	if p.before.Formed {
-		return false
-	}
 	founders := 0
 	expected := 1
 	for _, host := range p.next.Hosts {

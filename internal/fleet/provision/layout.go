@@ -150,6 +150,12 @@ func (l *layout) assignVotes(before state) {
 		if host.Voter && firstRun {
 			host.BootstrapExpect = len(voters)
 		}
+		// A founder that lost its disk would form a second cluster beside the voters added since.
+		isOutgrown := host.BootstrapExpect > 0 && 2*host.BootstrapExpect <= len(voters)
+		if isOutgrown && before.Formed {
+			host.BootstrapExpect = 0
+			host.Join = voters
+		}
 	}
 }
 

@@ -55,6 +55,7 @@ type hostRecord struct {
 	// host, until assignVotes sets it.
 	Join []string `yaml:"join,flow"`
 	// BootstrapExpect is the number of the first run's voters if the host is one of them, or 0.
+	// It also becomes 0 once they are no longer a majority of the voters.
 	BootstrapExpect int `yaml:"bootstrap_expect,omitempty"`
 	// VerbatimCommand is a command that the server in the host's own node runs without the flags
 	// that init adds. The server gets those when its command changes, which restarts it anyway.
