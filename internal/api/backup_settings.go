@@ -6,13 +6,18 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/hastate/hastate/internal/primary/eligibility"
 	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// addBackupSettings reports the voters that lack the backup settings of other members: only the
-// leader takes backups. configured omits the members that did not respond.
-func addBackupSettings(res *pb.StatusResponse, configured map[string]bool) (problems []problem.Problem) {
+// addBackupSettings reports the members that may lead and lack the backup settings of others: only
+// the leader takes backups. configured omits the members that did not respond.
+func addBackupSettings(
+	res *pb.StatusResponse,
+	configured map[string]bool,
+	offSite eligibility.OffSite,
+) (problems []problem.Problem) {
 	var with []string
 	for _, m := range res.GetMembers() {
 		if configured[m.GetNodeId()] {
@@ -27,8 +32,10 @@ func addBackupSettings(res *pb.StatusResponse, configured map[string]bool) (prob
 		FixInFleet("set backup_to in fleet.yaml, and run 'hactl apply'")
 	for _, m := range res.GetMembers() {
 		id := m.GetNodeId()
+		// A replica at a second site leads after a recovery.
+		mayLead := m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER || offSite.Has(id)
 		switch has, known := configured[id]; {
-		case has || !known || m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER:
+		case has || !known || !mayLead:
 		case id == res.GetLeaderId():
 			p := lack
 			p.Node = id

@@ -98,7 +98,8 @@ func (s *Services) status(ctx context.Context, req *pb.StatusRequest, checkRoute
 		problems = append(problems, s.addClientCertificates(res, there)...)
 		s.addUptimes(res, there)
 	}
-	problems = slices.Concat(problems, s.addReplicas(res, there), addBackupSettings(res, there.backups), ofFleet)
+	ofBackups := addBackupSettings(res, there.backups, s.cfg.Membership.OffSite())
+	problems = slices.Concat(problems, s.addReplicas(res, there), ofBackups, ofFleet)
 	res.DrainedHosts = s.drainedHosts(res.GetMembers())
 	problems = withoutDrained(problems, res)
 	res.Warnings = slices.Concat(

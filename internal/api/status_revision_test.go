@@ -70,7 +70,7 @@ func TestAdviceNamesTheFleetFile(t *testing.T) {
 		Members:  []*pb.Member{{NodeId: "a", Role: pb.MemberRole_MEMBER_ROLE_VOTER}, {NodeId: "b"}},
 	}
 	compareRevisions(res, revision.Revision{Number: 1}, nil)
-	problems := addBackupSettings(res, map[string]bool{"a": false, "b": true})
+	problems := addBackupSettings(res, map[string]bool{"a": false, "b": true}, nil)
 	adviseFleet(res, problems)
 	text := strings.Join(append(problem.Lines(problems), res.GetWarnings()...), "\n")
 	if strings.Contains(text, "--") || !strings.Contains(text, "backup_to in fleet.yaml") {
