@@ -40,12 +40,18 @@ func (s *Sessions) prepare(ops []*pb.SessionOp) ([]byte, error) {
 	if s.err != nil {
 		return nil, s.err
 	}
-	if s.guard != nil {
-		if err := s.guard.BeforeWrite(); err != nil {
-			return nil, err
-		}
+	if err := s.mayWrite(); err != nil {
+		return nil, err
 	}
 	return s.encode(ops)
+}
+
+// mayWrite asks the guard, if there is one.
+func (s *Sessions) mayWrite() error {
+	if s.guard == nil {
+		return nil
+	}
+	return s.guard.BeforeWrite()
 }
 
 // reportFenced tells a guard, which may be nil, if a write was fenced.

@@ -25,7 +25,7 @@ func notice(revision, of uint64) *pb.SharedWatchNotice {
 // begin there: nothing while the current sessions are being told, whatever their
 // revisions.
 func TestSessionWatch_SaysWhatIsComplete(t *testing.T) {
-	w := newSessionWatch("g", "", 0)
+	w := newSessionWatch("g", WatchOptions{})
 	w.ask()
 	for _, n := range []*pb.SharedWatchNotice{
 		notice(0, 5), notice(0, 3), notice(0, 4), notice(4, 0), notice(4, 0), notice(6, 6), notice(8, 8), notice(9, 0),
@@ -53,7 +53,7 @@ func TestSessionWatch_SaysWhatIsComplete(t *testing.T) {
 // any number of streams, and may go on when the function has handled it.
 func TestSessionWatch_Window(t *testing.T) {
 	const largest = 100 << 10
-	w := newSessionWatch("g", "", 1)
+	w := newSessionWatch("g", WatchOptions{After: 1})
 	var window int64 // as the node counts it
 	ask := func() {
 		begin, more := w.ask()
@@ -99,7 +99,7 @@ func TestSessionWatch_Window(t *testing.T) {
 
 // TestSessionWatch_Overrun: a node that does not keep to the window is left.
 func TestSessionWatch_Overrun(t *testing.T) {
-	w := newSessionWatch("g", "", 1)
+	w := newSessionWatch("g", WatchOptions{After: 1})
 	w.ask()
 	var err error
 	for i := uint64(2); err == nil && i < 2*watchWindow/256; i++ {
@@ -113,7 +113,7 @@ func TestSessionWatch_Overrun(t *testing.T) {
 // TestSessionWatch_NeverGoesBack: a current session may be newer than where the changes begin. Who
 // goes on from there, at a node that is behind, would be told of an older state after it.
 func TestSessionWatch_NeverGoesBack(t *testing.T) {
-	w := newSessionWatch("g", "", 0)
+	w := newSessionWatch("g", WatchOptions{})
 	w.ask()
 	current, changed := notice(0, 5), notice(4, 4)
 	for _, n := range []*pb.SharedWatchNotice{current, {Revision: 3}, changed} {

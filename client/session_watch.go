@@ -11,6 +11,8 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -52,15 +54,36 @@ type SessionChange struct {
 // all; if it is so slow that the node no longer keeps what it has not been told, it begins
 // anew, with Resync.
 func (s *Sessions) Watch(ctx context.Context, prefix string, after uint64, on func(SessionChange) error) error {
+	return s.WatchWith(ctx, WatchOptions{Prefix: prefix, After: after}, on)
+}
+
+// WatchOptions choose what WatchWith tells.
+type WatchOptions struct {
+	// Prefix of the ids.
+	Prefix string
+	// After is the revision to begin after; 0: the current sessions first.
+	After uint64
+	// KeysOnly leaves out the values.
+	KeysOnly bool
+	// Appends asks for only the bytes that were appended. An event with Appended continues the
+	// value of the session's last event. Any other has the whole value, which replaces it.
+	Appends bool
+}
+
+// WatchWith is Watch with options.
+func (s *Sessions) WatchWith(ctx context.Context, o WatchOptions, on func(SessionChange) error) error {
 	if s.err != nil {
 		return s.err
 	}
-	if err := checkPrefix(prefix); err != nil {
+	if err := checkPrefix(o.Prefix); err != nil {
 		return err
+	}
+	if o.KeysOnly {
+		on = withoutValues(on)
 	}
 	ctx, cancel := s.c.bind(ctx)
 	defer cancel()
-	w := newSessionWatch(s.group, prefix, after)
+	w := newSessionWatch(s.group, o)
 	err := s.c.watches.add(w)
 	if err == nil {
 		err = w.follow(ctx, on, func() { s.c.watches.changed(w) })
@@ -70,6 +93,17 @@ func (s *Sessions) Watch(ctx context.Context, prefix string, after uint64, on fu
 		return fmt.Errorf("watch sessions of group %q: %w", s.group, err)
 	}
 	return nil
+}
+
+// withoutValues removes the values that a node sends if it ignores keys_only.
+func withoutValues(on func(SessionChange) error) func(SessionChange) error {
+	return func(c SessionChange) error {
+		if len(c.Event.GetSession().GetValue()) > 0 {
+			c.Event = proto.CloneOf(c.Event) // other watches may share it
+			c.Event.Session.Value = nil
+		}
+		return on(c)
+	}
 }
 
 func checkPrefix(prefix string) error {
@@ -88,9 +122,9 @@ func checkPrefix(prefix string) error {
 
 // sessionWatch is one watch: what came for it and waits for its function.
 type sessionWatch struct {
-	id     uint64 // among those of the client
-	group  string
-	prefix string
+	id      uint64 // among those of the client
+	group   string
+	options WatchOptions
 	// news has room for one token: something came.
 	news chan struct{}
 
@@ -123,14 +157,14 @@ type waitingChange struct {
 	bytes int64
 }
 
-func newSessionWatch(group, prefix string, after uint64) *sessionWatch {
+func newSessionWatch(group string, o WatchOptions) *sessionWatch {
 	return &sessionWatch{
-		group:  group,
-		prefix: prefix,
-		after:  after,
-		told:   after > 0,
-		back:   newBackoff(),
-		news:   make(chan struct{}, 1),
+		group:   group,
+		options: o,
+		after:   o.After,
+		told:    o.After > 0,
+		back:    newBackoff(),
+		news:    make(chan struct{}, 1),
 	}
 }
 
@@ -212,7 +246,13 @@ func (w *sessionWatch) ask() (*pb.SharedWatchBegin, *pb.SharedWatchMore) {
 	return &pb.SharedWatchBegin{
 		Id:     w.id,
 		Window: uint64(more),
-		Watch:  &pb.WatchSessionsRequest{Group: w.group, Prefix: w.prefix, AfterRevision: w.after},
+		Watch: &pb.WatchSessionsRequest{
+			Group:         w.group,
+			Prefix:        w.options.Prefix,
+			AfterRevision: w.after,
+			KeysOnly:      w.options.KeysOnly,
+			Appends:       w.options.Appends,
+		},
 	}, nil
 }
 

@@ -5,7 +5,6 @@ package client
 import (
 	"context"
 	"fmt"
-	"iter"
 	"unicode/utf8"
 
 	"google.golang.org/grpc"
@@ -114,19 +113,34 @@ func checkSessionID(id string) error {
 // Get reads one session at a level (0: linearizable). hastate.ErrNotFound if there
 // is none.
 func (s *Sessions) Get(ctx context.Context, id string, level pb.ReadLevel) (*pb.Session, error) {
+	return s.GetFrom(ctx, id, 0, level)
+}
+
+// GetFrom is Get without the bytes of the stream before an offset. The session's BaseOffset says
+// where its value begins: later if those bytes were trimmed, and earlier if the stream is shorter.
+func (s *Sessions) GetFrom(ctx context.Context, id string, offset uint64, level pb.ReadLevel) (*pb.Session, error) {
 	if s.err != nil {
 		return nil, s.err
 	}
 	if err := checkSessionID(id); err != nil {
 		return nil, err
 	}
-	req := &pb.GetRequest{Group: s.group, Id: id, Level: level}
-	if level != pb.ReadLevel_READ_LEVEL_LOCAL {
-		session, err := s.c.writer.get(ctx, req)
-		if err != nil {
-			return nil, fmt.Errorf("get session %s/%s: %w", s.group, id, err)
-		}
-		return session, nil
+	session, err := s.get(ctx, &pb.GetRequest{Group: s.group, Id: id, Level: level, Offset: offset})
+	if err != nil {
+		return nil, fmt.Errorf("get session %s/%s: %w", s.group, id, err)
+	}
+	// A node may ignore the offset.
+	if base := session.GetBaseOffset(); session != nil && offset > base {
+		skip := min(offset-base, uint64(len(session.GetValue())))
+		session.Value = session.GetValue()[skip:]
+		session.BaseOffset += skip
+	}
+	return session, nil
+}
+
+func (s *Sessions) get(ctx context.Context, req *pb.GetRequest) (*pb.Session, error) {
+	if req.GetLevel() != pb.ReadLevel_READ_LEVEL_LOCAL {
+		return s.c.writer.get(ctx, req)
 	}
 	// The node at hand answers, not the leader.
 	var session *pb.Session
@@ -135,66 +149,5 @@ func (s *Sessions) Get(ctx context.Context, id string, level pb.ReadLevel) (*pb.
 		session = resp.GetSession()
 		return err
 	})
-	if err != nil {
-		return nil, fmt.Errorf("get session %s/%s: %w", s.group, id, err)
-	}
-	return session, nil
-}
-
-// ListOptions choose what List returns.
-type ListOptions struct {
-	// Prefix of the ids.
-	Prefix string
-	// PageSize is how many are asked for at once; 0: the node's default.
-	PageSize uint32
-	// KeysOnly leaves out the values.
-	KeysOnly bool
-	Level    pb.ReadLevel
-}
-
-// List returns sessions in order of id, a page at a time. The first error ends
-// it. Each page gets DefaultTimeout if ctx has no deadline.
-func (s *Sessions) List(ctx context.Context, o ListOptions) iter.Seq2[*pb.Session, error] {
-	return func(yield func(*pb.Session, error) bool) {
-		if s.err != nil {
-			yield(nil, s.err)
-			return
-		}
-		req := &pb.ListRequest{
-			Group:    s.group,
-			Prefix:   o.Prefix,
-			PageSize: o.PageSize,
-			KeysOnly: o.KeysOnly,
-			Level:    o.Level,
-		}
-		for {
-			var page *pb.ListResponse
-			err := s.c.Call(ctx, Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) (err error) {
-				page, err = pb.NewSessionServiceClient(cc).List(ctx, req)
-				return err
-			})
-			if err != nil {
-				yield(nil, fmt.Errorf("list sessions of group %q: %w", s.group, err))
-				return
-			}
-			for _, session := range page.GetSessions() {
-				if !yield(session, nil) {
-					return
-				}
-			}
-			if page.GetNextPageToken() == "" {
-				return
-			}
-			if page.GetNextPageToken() == req.GetPageToken() {
-				// It would go round for as long as the caller has time.
-				yield(
-					nil,
-					fmt.Errorf("list sessions of group %q: node %q returned the requested page token as the next one",
-						s.group, page.GetHeader().GetNodeId()),
-				)
-				return
-			}
-			req.PageToken = page.GetNextPageToken()
-		}
-	}
+	return session, err
 }

@@ -24,7 +24,7 @@ func watching(t *testing.T, n int) (*sharedWatches, []*sessionWatch) {
 	s.running = true
 	all := make([]*sessionWatch, n)
 	for i := range all {
-		all[i] = newSessionWatch("g", "", 1)
+		all[i] = newSessionWatch("g", WatchOptions{After: 1})
 		if err := s.add(all[i]); err != nil {
 			t.Fatal(err)
 		}
@@ -68,7 +68,7 @@ func TestSharedWatches_EndWithoutANode(t *testing.T) {
 			t.Error(err)
 		}
 	}()
-	w := newSessionWatch("g", "", 0)
+	w := newSessionWatch("g", WatchOptions{})
 	if err := c.watches.add(w); err != nil {
 		t.Fatal(err)
 	}

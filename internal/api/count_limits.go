@@ -38,7 +38,10 @@ var countLimits = [...]countLimit{
 	{
 		"entries of labels",
 		hastate.MaxMapEntries,
-		[]protoreflect.FullName{"hastate.v1.Session.labels", "hastate.v1.ModelVersion.labels"},
+		[]protoreflect.FullName{
+			"hastate.v1.Session.labels", "hastate.v1.AppendRequest.labels", "hastate.v1.FindRequest.labels",
+			"hastate.v1.CountRequest.labels", "hastate.v1.ModelVersion.labels",
+		},
 		"",
 	},
 	{"watched groups", maxWatchedGroups, []protoreflect.FullName{"hastate.v1.WatchRequest.groups"}, ""},

@@ -78,16 +78,32 @@ var addedAtLevel = [feature.Highest + 1][]string{
 	feature.Level4: {
 		"Instance.code", "Instance.spare_state",
 	},
+	feature.Level5: {
+		"AppendRequest.labels", "AppendRequest.LabelsEntry.key", "AppendRequest.LabelsEntry.value",
+		"GroupPolicy.session_quota_bytes",
+	},
 }
 
 // RequiredLevel returns the feature level that a cluster needs before cmd may be appended to its
 // log, and the name of the field or enum value that needs it (empty at feature.Level1).
 func RequiredLevel(cmd *pb.Command) (level uint32, field string) {
-	need := requirement{level: feature.Level1}
-	if cmd.GetSessions() == nil { // Session writes are the hot path. A test checks that they have nothing new.
-		need.message(cmd.ProtoReflect())
+	if sessions := cmd.GetSessions(); sessions != nil {
+		return sessionsLevel(sessions)
 	}
+	need := requirement{level: feature.Level1}
+	need.message(cmd.ProtoReflect())
 	return need.level, need.field
+}
+
+// sessionsLevel is RequiredLevel without reflection, because session writes are the hot path. A test
+// checks that it knows all their new fields.
+func sessionsLevel(sessions *pb.SessionOps) (level uint32, field string) {
+	for _, op := range sessions.GetOps() {
+		if len(op.GetAppend().GetLabels()) > 0 {
+			return feature.Level5, "setting labels in an append"
+		}
+	}
+	return feature.Level1, ""
 }
 
 // requirement is the highest level found so far in a command.

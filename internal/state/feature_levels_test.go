@@ -64,14 +64,16 @@ func TestPutEpochStaysOutOfTheLog(t *testing.T) {
 
 // A released node supports its level, and would still halt on a field that was added to it later.
 func TestReleasedLevelsAreClosed(t *testing.T) {
-	for level, want := range map[uint32]int{feature.Level1: 4, feature.Level2: 81, feature.Level3: 51} {
+	for level, want := range map[uint32]int{
+		feature.Level1: 4, feature.Level2: 81, feature.Level3: 51, feature.Level4: 2,
+	} {
 		if got := len(addedAtLevel[level]); got != want {
 			t.Errorf("level %d was released with %d names and has %d: put new ones in a higher level", level, want, got)
 		}
 	}
 }
 
-func TestSessionWritesNeedNoLevel(t *testing.T) {
+func TestSessionWritesNeedALevelOnlyForLabels(t *testing.T) {
 	schema := map[string]bool{}
 	addSchema(schema, (&pb.SessionOps{}).ProtoReflect().Descriptor())
 	addSchema(schema, (&pb.RequestId{}).ProtoReflect().Descriptor())
@@ -80,7 +82,8 @@ func TestSessionWritesNeedNoLevel(t *testing.T) {
 		schema[shortName(fields.Get(i))] = fields.Get(i).ContainingOneof() == nil
 	}
 	for _, name := range slices.Concat(addedAtLevel[:]...) {
-		if schema[name] {
+		known := name == "AppendRequest.labels" || strings.HasPrefix(name, "AppendRequest.LabelsEntry.")
+		if schema[name] && !known {
 			t.Errorf("%s can be part of a session write, which RequiredLevel does not inspect", name)
 		}
 	}

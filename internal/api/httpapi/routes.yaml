@@ -41,6 +41,9 @@ http:
     - {selector: hastate.v1.ModelService.SteerRollout, post: "/v1/groups/{group}/rollout/steer", body: "*"}
 
     - {selector: hastate.v1.SessionService.List, get: "/v1/groups/{group}/sessions"}
+    - {selector: hastate.v1.SessionService.Find, get: "/v1/groups/{group}/find-sessions"}
+    - {selector: hastate.v1.SessionService.Count, get: "/v1/groups/{group}/count-sessions"}
+    - {selector: hastate.v1.SessionService.DeletePrefix, post: "/v1/groups/{group}/delete-sessions", body: "*"}
     - {selector: hastate.v1.SessionService.Get, get: "/v1/groups/{group}/sessions/{id}"}
     - {selector: hastate.v1.SessionService.Put, put: "/v1/groups/{session.group}/sessions/{session.id}", body: "*"}
     - {selector: hastate.v1.SessionService.Delete, delete: "/v1/groups/{group}/sessions/{id}"}

@@ -80,34 +80,36 @@ func (m *Membership) founders(ctx context.Context, conf raft.Configuration) (rol
 	return roles, unknown
 }
 
-// Upgrade raises the cluster to the highest feature level of this binary, if every member
-// supports that level. No node joins through this leader meanwhile.
+// Upgrade raises the cluster to the requested feature level, by default the highest of this binary,
+// if every member supports it. No node joins through this leader meanwhile.
 func (m *Membership) Upgrade(ctx context.Context, req *pb.UpgradeClusterRequest) (*pb.UpgradeClusterResponse, error) {
-	if want := req.GetLevel(); want != 0 && want != feature.Highest {
+	level := cmp.Or(req.GetLevel(), feature.Highest)
+	if level < feature.Baseline || level > feature.Highest {
 		return nil, refuse(
 			"the leader %s upgrades to feature level %d, not %d: run the same release on all nodes, then retry",
-			m.cfg.ID, feature.Highest, want,
+			m.cfg.ID, feature.Highest, level,
 		)
 	}
-	resp := &pb.UpgradeClusterResponse{Level: feature.Highest, DryRun: req.GetDryRun()}
+	resp := &pb.UpgradeClusterResponse{Level: level, DryRun: req.GetDryRun()}
 	err := m.change(ctx, func(ctx context.Context, p *plan) error {
 		resp.PreviousLevel = m.cfg.State.FeatureLevel()
-		if resp.GetPreviousLevel() >= feature.Highest {
+		if resp.GetPreviousLevel() >= level {
+			resp.Level = resp.GetPreviousLevel()
 			return nil
 		}
-		if err := m.allSupport(ctx, p, feature.Highest); err != nil || req.GetDryRun() {
+		if err := m.allSupport(ctx, p, level); err != nil || req.GetDryRun() {
 			return err
 		}
 		if !m.leads() { // another leader may have admitted a node since
 			return m.notLeader()
 		}
 		err := m.propose(ctx, &pb.Command{
-			Op: &pb.Command_RaiseFeatureLevel{RaiseFeatureLevel: &pb.RaiseFeatureLevel{Level: feature.Highest}},
+			Op: &pb.Command_RaiseFeatureLevel{RaiseFeatureLevel: &pb.RaiseFeatureLevel{Level: level}},
 		})
 		if err != nil {
 			return fmt.Errorf("raise the feature level: %w", err)
 		}
-		m.cfg.Logger.Info("feature level raised", "from", resp.GetPreviousLevel(), "to", feature.Highest)
+		m.cfg.Logger.Info("feature level raised", "from", resp.GetPreviousLevel(), "to", level)
 		return nil
 	})
 	if err != nil {

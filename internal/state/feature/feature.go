@@ -20,8 +20,10 @@ const (
 	Level3 uint32 = 3
 	// Level4 adds codes to the records of instances.
 	Level4 uint32 = 4
+	// Level5 adds labels to appends, and a quota of bytes to groups.
+	Level5 uint32 = 5
 	// Highest is the highest level that this binary supports.
-	Highest = Level4
+	Highest = Level5
 )
 
 // Of returns the level that a field of a message or record stands for. An absent one means Level1.

@@ -292,8 +292,11 @@ type GroupPolicy struct {
 	// Let automatic failover choose an off-site replica's instance if none at the main site is ready.
 	// It requires feature level 2.
 	OffSiteFailover bool `protobuf:"varint,9,opt,name=off_site_failover,json=offSiteFailover,proto3" json:"off_site_failover,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Most bytes that the group's sessions may take together; 0: no quota. A write that
+	// would grow them past it is refused. It requires feature level 5.
+	SessionQuotaBytes uint64 `protobuf:"varint,10,opt,name=session_quota_bytes,json=sessionQuotaBytes,proto3" json:"session_quota_bytes,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *GroupPolicy) Reset() {
@@ -387,6 +390,13 @@ func (x *GroupPolicy) GetOffSiteFailover() bool {
 		return x.OffSiteFailover
 	}
 	return false
+}
+
+func (x *GroupPolicy) GetSessionQuotaBytes() uint64 {
+	if x != nil {
+		return x.SessionQuotaBytes
+	}
+	return 0
 }
 
 // Group is the replicated record of one group.
@@ -1822,7 +1832,10 @@ type ListGroupsResponse struct {
 	// As GetPrimary would answer, in the order of groups.
 	Primaries []*Primary `protobuf:"bytes,4,rep,name=primaries,proto3" json:"primaries,omitempty"`
 	// Primaries that drain, as far as the nodes that can be reached say so.
-	Drains        []*Drain `protobuf:"bytes,5,rep,name=drains,proto3" json:"drains,omitempty"`
+	Drains []*Drain `protobuf:"bytes,5,rep,name=drains,proto3" json:"drains,omitempty"`
+	// One for each group, and for each name that has only sessions, in order of name.
+	// A node older than 0.8.0 sends none.
+	SessionUsage  []*SessionUsage `protobuf:"bytes,6,rep,name=session_usage,json=sessionUsage,proto3" json:"session_usage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1892,6 +1905,75 @@ func (x *ListGroupsResponse) GetDrains() []*Drain {
 	return nil
 }
 
+func (x *ListGroupsResponse) GetSessionUsage() []*SessionUsage {
+	if x != nil {
+		return x.SessionUsage
+	}
+	return nil
+}
+
+// SessionUsage is how much a group has stored.
+type SessionUsage struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Group    string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	Sessions uint64                 `protobuf:"varint,2,opt,name=sessions,proto3" json:"sessions,omitempty"`
+	// Their stored size: values, ids, labels and some tens of bytes for each.
+	Bytes         uint64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SessionUsage) Reset() {
+	*x = SessionUsage{}
+	mi := &file_hastate_v1_group_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SessionUsage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SessionUsage) ProtoMessage() {}
+
+func (x *SessionUsage) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_group_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SessionUsage.ProtoReflect.Descriptor instead.
+func (*SessionUsage) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *SessionUsage) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *SessionUsage) GetSessions() uint64 {
+	if x != nil {
+		return x.Sessions
+	}
+	return 0
+}
+
+func (x *SessionUsage) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
 type WatchRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Groups to watch; empty: all.
@@ -1904,7 +1986,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[16]
+	mi := &file_hastate_v1_group_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1916,7 +1998,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[16]
+	mi := &file_hastate_v1_group_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1929,7 +2011,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{16}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *WatchRequest) GetGroups() []string {
@@ -1975,7 +2057,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[17]
+	mi := &file_hastate_v1_group_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1987,7 +2069,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[17]
+	mi := &file_hastate_v1_group_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2000,7 +2082,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{17}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *WatchResponse) GetHeader() *ReplyHeader {
@@ -2083,7 +2165,7 @@ type ConfigureRequest struct {
 
 func (x *ConfigureRequest) Reset() {
 	*x = ConfigureRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[18]
+	mi := &file_hastate_v1_group_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2095,7 +2177,7 @@ func (x *ConfigureRequest) String() string {
 func (*ConfigureRequest) ProtoMessage() {}
 
 func (x *ConfigureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[18]
+	mi := &file_hastate_v1_group_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2108,7 +2190,7 @@ func (x *ConfigureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigureRequest.ProtoReflect.Descriptor instead.
 func (*ConfigureRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{18}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ConfigureRequest) GetRequest() *RequestId {
@@ -2156,7 +2238,7 @@ type ConfigureResponse struct {
 
 func (x *ConfigureResponse) Reset() {
 	*x = ConfigureResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[19]
+	mi := &file_hastate_v1_group_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2168,7 +2250,7 @@ func (x *ConfigureResponse) String() string {
 func (*ConfigureResponse) ProtoMessage() {}
 
 func (x *ConfigureResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[19]
+	mi := &file_hastate_v1_group_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2181,7 +2263,7 @@ func (x *ConfigureResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigureResponse.ProtoReflect.Descriptor instead.
 func (*ConfigureResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{19}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ConfigureResponse) GetHeader() *ReplyHeader {
@@ -2211,7 +2293,7 @@ type DeleteGroupRequest struct {
 
 func (x *DeleteGroupRequest) Reset() {
 	*x = DeleteGroupRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[20]
+	mi := &file_hastate_v1_group_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2223,7 +2305,7 @@ func (x *DeleteGroupRequest) String() string {
 func (*DeleteGroupRequest) ProtoMessage() {}
 
 func (x *DeleteGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[20]
+	mi := &file_hastate_v1_group_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2236,7 +2318,7 @@ func (x *DeleteGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteGroupRequest.ProtoReflect.Descriptor instead.
 func (*DeleteGroupRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{20}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DeleteGroupRequest) GetRequest() *RequestId {
@@ -2269,7 +2351,7 @@ type DeleteGroupResponse struct {
 
 func (x *DeleteGroupResponse) Reset() {
 	*x = DeleteGroupResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[21]
+	mi := &file_hastate_v1_group_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2281,7 +2363,7 @@ func (x *DeleteGroupResponse) String() string {
 func (*DeleteGroupResponse) ProtoMessage() {}
 
 func (x *DeleteGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[21]
+	mi := &file_hastate_v1_group_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2294,7 +2376,7 @@ func (x *DeleteGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteGroupResponse.ProtoReflect.Descriptor instead.
 func (*DeleteGroupResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{21}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DeleteGroupResponse) GetHeader() *ReplyHeader {
@@ -2319,7 +2401,7 @@ type SwitchoverRequest struct {
 
 func (x *SwitchoverRequest) Reset() {
 	*x = SwitchoverRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[22]
+	mi := &file_hastate_v1_group_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2331,7 +2413,7 @@ func (x *SwitchoverRequest) String() string {
 func (*SwitchoverRequest) ProtoMessage() {}
 
 func (x *SwitchoverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[22]
+	mi := &file_hastate_v1_group_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2344,7 +2426,7 @@ func (x *SwitchoverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchoverRequest.ProtoReflect.Descriptor instead.
 func (*SwitchoverRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{22}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SwitchoverRequest) GetGroup() string {
@@ -2385,7 +2467,7 @@ type SwitchoverResponse struct {
 
 func (x *SwitchoverResponse) Reset() {
 	*x = SwitchoverResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[23]
+	mi := &file_hastate_v1_group_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2397,7 +2479,7 @@ func (x *SwitchoverResponse) String() string {
 func (*SwitchoverResponse) ProtoMessage() {}
 
 func (x *SwitchoverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[23]
+	mi := &file_hastate_v1_group_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2410,7 +2492,7 @@ func (x *SwitchoverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchoverResponse.ProtoReflect.Descriptor instead.
 func (*SwitchoverResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{23}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SwitchoverResponse) GetHeader() *ReplyHeader {
@@ -2436,7 +2518,7 @@ type CancelSwitchoverRequest struct {
 
 func (x *CancelSwitchoverRequest) Reset() {
 	*x = CancelSwitchoverRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[24]
+	mi := &file_hastate_v1_group_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2448,7 +2530,7 @@ func (x *CancelSwitchoverRequest) String() string {
 func (*CancelSwitchoverRequest) ProtoMessage() {}
 
 func (x *CancelSwitchoverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[24]
+	mi := &file_hastate_v1_group_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2461,7 +2543,7 @@ func (x *CancelSwitchoverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelSwitchoverRequest.ProtoReflect.Descriptor instead.
 func (*CancelSwitchoverRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{24}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *CancelSwitchoverRequest) GetGroup() string {
@@ -2480,7 +2562,7 @@ type CancelSwitchoverResponse struct {
 
 func (x *CancelSwitchoverResponse) Reset() {
 	*x = CancelSwitchoverResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[25]
+	mi := &file_hastate_v1_group_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2492,7 +2574,7 @@ func (x *CancelSwitchoverResponse) String() string {
 func (*CancelSwitchoverResponse) ProtoMessage() {}
 
 func (x *CancelSwitchoverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[25]
+	mi := &file_hastate_v1_group_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2505,7 +2587,7 @@ func (x *CancelSwitchoverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelSwitchoverResponse.ProtoReflect.Descriptor instead.
 func (*CancelSwitchoverResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{25}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *CancelSwitchoverResponse) GetHeader() *ReplyHeader {
@@ -2536,7 +2618,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_hastate_v1_group_proto_msgTypes[26]
+	mi := &file_hastate_v1_group_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2548,7 +2630,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[26]
+	mi := &file_hastate_v1_group_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2561,7 +2643,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{26}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Drain) GetGroup() string {
@@ -2630,7 +2712,7 @@ type FailoverRequest struct {
 
 func (x *FailoverRequest) Reset() {
 	*x = FailoverRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[27]
+	mi := &file_hastate_v1_group_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2642,7 +2724,7 @@ func (x *FailoverRequest) String() string {
 func (*FailoverRequest) ProtoMessage() {}
 
 func (x *FailoverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[27]
+	mi := &file_hastate_v1_group_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2655,7 +2737,7 @@ func (x *FailoverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailoverRequest.ProtoReflect.Descriptor instead.
 func (*FailoverRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{27}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *FailoverRequest) GetGroup() string {
@@ -2703,7 +2785,7 @@ type FailoverResponse struct {
 
 func (x *FailoverResponse) Reset() {
 	*x = FailoverResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[28]
+	mi := &file_hastate_v1_group_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2715,7 +2797,7 @@ func (x *FailoverResponse) String() string {
 func (*FailoverResponse) ProtoMessage() {}
 
 func (x *FailoverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[28]
+	mi := &file_hastate_v1_group_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2728,7 +2810,7 @@ func (x *FailoverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailoverResponse.ProtoReflect.Descriptor instead.
 func (*FailoverResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{28}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *FailoverResponse) GetHeader() *ReplyHeader {
@@ -2755,7 +2837,7 @@ type PauseRequest struct {
 
 func (x *PauseRequest) Reset() {
 	*x = PauseRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[29]
+	mi := &file_hastate_v1_group_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2767,7 +2849,7 @@ func (x *PauseRequest) String() string {
 func (*PauseRequest) ProtoMessage() {}
 
 func (x *PauseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[29]
+	mi := &file_hastate_v1_group_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2780,7 +2862,7 @@ func (x *PauseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRequest.ProtoReflect.Descriptor instead.
 func (*PauseRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{29}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PauseRequest) GetGroup() string {
@@ -2806,7 +2888,7 @@ type PauseResponse struct {
 
 func (x *PauseResponse) Reset() {
 	*x = PauseResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[30]
+	mi := &file_hastate_v1_group_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2818,7 +2900,7 @@ func (x *PauseResponse) String() string {
 func (*PauseResponse) ProtoMessage() {}
 
 func (x *PauseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[30]
+	mi := &file_hastate_v1_group_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2831,7 +2913,7 @@ func (x *PauseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseResponse.ProtoReflect.Descriptor instead.
 func (*PauseResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{30}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PauseResponse) GetHeader() *ReplyHeader {
@@ -2850,7 +2932,7 @@ type ResumeRequest struct {
 
 func (x *ResumeRequest) Reset() {
 	*x = ResumeRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[31]
+	mi := &file_hastate_v1_group_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2862,7 +2944,7 @@ func (x *ResumeRequest) String() string {
 func (*ResumeRequest) ProtoMessage() {}
 
 func (x *ResumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[31]
+	mi := &file_hastate_v1_group_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2875,7 +2957,7 @@ func (x *ResumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeRequest.ProtoReflect.Descriptor instead.
 func (*ResumeRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{31}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ResumeRequest) GetGroup() string {
@@ -2894,7 +2976,7 @@ type ResumeResponse struct {
 
 func (x *ResumeResponse) Reset() {
 	*x = ResumeResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[32]
+	mi := &file_hastate_v1_group_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2906,7 +2988,7 @@ func (x *ResumeResponse) String() string {
 func (*ResumeResponse) ProtoMessage() {}
 
 func (x *ResumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[32]
+	mi := &file_hastate_v1_group_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2919,7 +3001,7 @@ func (x *ResumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeResponse.ProtoReflect.Descriptor instead.
 func (*ResumeResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{32}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ResumeResponse) GetHeader() *ReplyHeader {
@@ -2944,7 +3026,7 @@ type HistoryRequest struct {
 
 func (x *HistoryRequest) Reset() {
 	*x = HistoryRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[33]
+	mi := &file_hastate_v1_group_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2956,7 +3038,7 @@ func (x *HistoryRequest) String() string {
 func (*HistoryRequest) ProtoMessage() {}
 
 func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[33]
+	mi := &file_hastate_v1_group_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2969,7 +3051,7 @@ func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryRequest.ProtoReflect.Descriptor instead.
 func (*HistoryRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{33}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *HistoryRequest) GetGroup() string {
@@ -3022,7 +3104,7 @@ type HistoryResponse struct {
 
 func (x *HistoryResponse) Reset() {
 	*x = HistoryResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[34]
+	mi := &file_hastate_v1_group_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3034,7 +3116,7 @@ func (x *HistoryResponse) String() string {
 func (*HistoryResponse) ProtoMessage() {}
 
 func (x *HistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[34]
+	mi := &file_hastate_v1_group_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3047,7 +3129,7 @@ func (x *HistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryResponse.ProtoReflect.Descriptor instead.
 func (*HistoryResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{34}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *HistoryResponse) GetHeader() *ReplyHeader {
@@ -3104,7 +3186,7 @@ var File_hastate_v1_group_proto protoreflect.FileDescriptor
 const file_hastate_v1_group_proto_rawDesc = "" +
 	"\n" +
 	"\x16hastate/v1/group.proto\x12\n" +
-	"hastate.v1\x1a\x1dhastate/v1/availability.proto\x1a\x17hastate/v1/common.proto\x1a\x19hastate/v1/instance.proto\"\xc7\x02\n" +
+	"hastate.v1\x1a\x1dhastate/v1/availability.proto\x1a\x17hastate/v1/common.proto\x1a\x19hastate/v1/instance.proto\"\xf7\x02\n" +
 	"\vGroupPolicy\x12\x15\n" +
 	"\x06ttl_ms\x18\x01 \x01(\rR\x05ttlMs\x12#\n" +
 	"\rmax_failovers\x18\x02 \x01(\rR\fmaxFailovers\x12\x17\n" +
@@ -3114,7 +3196,9 @@ const file_hastate_v1_group_proto_rawDesc = "" +
 	"\x12promote_timeout_ms\x18\x06 \x01(\rR\x10promoteTimeoutMs\x12%\n" +
 	"\x0epreferred_zone\x18\a \x01(\tR\rpreferredZone\x12.\n" +
 	"\x13session_value_bytes\x18\b \x01(\rR\x11sessionValueBytes\x12*\n" +
-	"\x11off_site_failover\x18\t \x01(\bR\x0foffSiteFailover\"\xb0\x05\n" +
+	"\x11off_site_failover\x18\t \x01(\bR\x0foffSiteFailover\x12.\n" +
+	"\x13session_quota_bytes\x18\n" +
+	" \x01(\x04R\x11sessionQuotaBytes\"\xb0\x05\n" +
 	"\x05Group\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12,\n" +
 	"\x05phase\x18\x02 \x01(\x0e2\x16.hastate.v1.GroupPhaseR\x05phase\x12\x16\n" +
@@ -3250,13 +3334,18 @@ const file_hastate_v1_group_proto_rawDesc = "" +
 	"\aprimary\x18\x04 \x01(\v2\x13.hastate.v1.PrimaryR\aprimary\x12'\n" +
 	"\x05drain\x18\x05 \x01(\v2\x11.hastate.v1.DrainR\x05drain\"@\n" +
 	"\x11ListGroupsRequest\x12+\n" +
-	"\x05level\x18\x01 \x01(\x0e2\x15.hastate.v1.ReadLevelR\x05level\"\x82\x02\n" +
+	"\x05level\x18\x01 \x01(\x0e2\x15.hastate.v1.ReadLevelR\x05level\"\xc1\x02\n" +
 	"\x12ListGroupsResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12)\n" +
 	"\x06groups\x18\x02 \x03(\v2\x11.hastate.v1.GroupR\x06groups\x122\n" +
 	"\tinstances\x18\x03 \x03(\v2\x14.hastate.v1.InstanceR\tinstances\x121\n" +
 	"\tprimaries\x18\x04 \x03(\v2\x13.hastate.v1.PrimaryR\tprimaries\x12)\n" +
-	"\x06drains\x18\x05 \x03(\v2\x11.hastate.v1.DrainR\x06drains\"M\n" +
+	"\x06drains\x18\x05 \x03(\v2\x11.hastate.v1.DrainR\x06drains\x12=\n" +
+	"\rsession_usage\x18\x06 \x03(\v2\x18.hastate.v1.SessionUsageR\fsessionUsage\"V\n" +
+	"\fSessionUsage\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1a\n" +
+	"\bsessions\x18\x02 \x01(\x04R\bsessions\x12\x14\n" +
+	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\"M\n" +
 	"\fWatchRequest\x12\x16\n" +
 	"\x06groups\x18\x01 \x03(\tR\x06groups\x12%\n" +
 	"\x0eafter_revision\x18\x02 \x01(\x04R\rafterRevision\"\xed\x02\n" +
@@ -3405,7 +3494,7 @@ func file_hastate_v1_group_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_group_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_hastate_v1_group_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_hastate_v1_group_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_hastate_v1_group_proto_goTypes = []any{
 	(GroupPhase)(0),                  // 0: hastate.v1.GroupPhase
 	(SpareNeed)(0),                   // 1: hastate.v1.SpareNeed
@@ -3427,121 +3516,123 @@ var file_hastate_v1_group_proto_goTypes = []any{
 	(*GetGroupResponse)(nil),         // 17: hastate.v1.GetGroupResponse
 	(*ListGroupsRequest)(nil),        // 18: hastate.v1.ListGroupsRequest
 	(*ListGroupsResponse)(nil),       // 19: hastate.v1.ListGroupsResponse
-	(*WatchRequest)(nil),             // 20: hastate.v1.WatchRequest
-	(*WatchResponse)(nil),            // 21: hastate.v1.WatchResponse
-	(*ConfigureRequest)(nil),         // 22: hastate.v1.ConfigureRequest
-	(*ConfigureResponse)(nil),        // 23: hastate.v1.ConfigureResponse
-	(*DeleteGroupRequest)(nil),       // 24: hastate.v1.DeleteGroupRequest
-	(*DeleteGroupResponse)(nil),      // 25: hastate.v1.DeleteGroupResponse
-	(*SwitchoverRequest)(nil),        // 26: hastate.v1.SwitchoverRequest
-	(*SwitchoverResponse)(nil),       // 27: hastate.v1.SwitchoverResponse
-	(*CancelSwitchoverRequest)(nil),  // 28: hastate.v1.CancelSwitchoverRequest
-	(*CancelSwitchoverResponse)(nil), // 29: hastate.v1.CancelSwitchoverResponse
-	(*Drain)(nil),                    // 30: hastate.v1.Drain
-	(*FailoverRequest)(nil),          // 31: hastate.v1.FailoverRequest
-	(*FailoverResponse)(nil),         // 32: hastate.v1.FailoverResponse
-	(*PauseRequest)(nil),             // 33: hastate.v1.PauseRequest
-	(*PauseResponse)(nil),            // 34: hastate.v1.PauseResponse
-	(*ResumeRequest)(nil),            // 35: hastate.v1.ResumeRequest
-	(*ResumeResponse)(nil),           // 36: hastate.v1.ResumeResponse
-	(*HistoryRequest)(nil),           // 37: hastate.v1.HistoryRequest
-	(*HistoryResponse)(nil),          // 38: hastate.v1.HistoryResponse
-	nil,                              // 39: hastate.v1.HistoryResponse.OutagesEntry
-	(*ModelRef)(nil),                 // 40: hastate.v1.ModelRef
-	(InstanceState)(0),               // 41: hastate.v1.InstanceState
-	(ReadLevel)(0),                   // 42: hastate.v1.ReadLevel
-	(*ReplyHeader)(nil),              // 43: hastate.v1.ReplyHeader
-	(*Staleness)(nil),                // 44: hastate.v1.Staleness
-	(*RequestId)(nil),                // 45: hastate.v1.RequestId
-	(*Outage)(nil),                   // 46: hastate.v1.Outage
+	(*SessionUsage)(nil),             // 20: hastate.v1.SessionUsage
+	(*WatchRequest)(nil),             // 21: hastate.v1.WatchRequest
+	(*WatchResponse)(nil),            // 22: hastate.v1.WatchResponse
+	(*ConfigureRequest)(nil),         // 23: hastate.v1.ConfigureRequest
+	(*ConfigureResponse)(nil),        // 24: hastate.v1.ConfigureResponse
+	(*DeleteGroupRequest)(nil),       // 25: hastate.v1.DeleteGroupRequest
+	(*DeleteGroupResponse)(nil),      // 26: hastate.v1.DeleteGroupResponse
+	(*SwitchoverRequest)(nil),        // 27: hastate.v1.SwitchoverRequest
+	(*SwitchoverResponse)(nil),       // 28: hastate.v1.SwitchoverResponse
+	(*CancelSwitchoverRequest)(nil),  // 29: hastate.v1.CancelSwitchoverRequest
+	(*CancelSwitchoverResponse)(nil), // 30: hastate.v1.CancelSwitchoverResponse
+	(*Drain)(nil),                    // 31: hastate.v1.Drain
+	(*FailoverRequest)(nil),          // 32: hastate.v1.FailoverRequest
+	(*FailoverResponse)(nil),         // 33: hastate.v1.FailoverResponse
+	(*PauseRequest)(nil),             // 34: hastate.v1.PauseRequest
+	(*PauseResponse)(nil),            // 35: hastate.v1.PauseResponse
+	(*ResumeRequest)(nil),            // 36: hastate.v1.ResumeRequest
+	(*ResumeResponse)(nil),           // 37: hastate.v1.ResumeResponse
+	(*HistoryRequest)(nil),           // 38: hastate.v1.HistoryRequest
+	(*HistoryResponse)(nil),          // 39: hastate.v1.HistoryResponse
+	nil,                              // 40: hastate.v1.HistoryResponse.OutagesEntry
+	(*ModelRef)(nil),                 // 41: hastate.v1.ModelRef
+	(InstanceState)(0),               // 42: hastate.v1.InstanceState
+	(ReadLevel)(0),                   // 43: hastate.v1.ReadLevel
+	(*ReplyHeader)(nil),              // 44: hastate.v1.ReplyHeader
+	(*Staleness)(nil),                // 45: hastate.v1.Staleness
+	(*RequestId)(nil),                // 46: hastate.v1.RequestId
+	(*Outage)(nil),                   // 47: hastate.v1.Outage
 }
 var file_hastate_v1_group_proto_depIdxs = []int32{
 	0,  // 0: hastate.v1.Group.phase:type_name -> hastate.v1.GroupPhase
 	4,  // 1: hastate.v1.Group.policy:type_name -> hastate.v1.GroupPolicy
-	40, // 2: hastate.v1.Group.desired_model:type_name -> hastate.v1.ModelRef
-	41, // 3: hastate.v1.Instance.state:type_name -> hastate.v1.InstanceState
-	40, // 4: hastate.v1.Instance.model:type_name -> hastate.v1.ModelRef
+	41, // 2: hastate.v1.Group.desired_model:type_name -> hastate.v1.ModelRef
+	42, // 3: hastate.v1.Instance.state:type_name -> hastate.v1.InstanceState
+	41, // 4: hastate.v1.Instance.model:type_name -> hastate.v1.ModelRef
 	11, // 5: hastate.v1.Instance.tags:type_name -> hastate.v1.InstanceTags
 	1,  // 6: hastate.v1.Spare.need:type_name -> hastate.v1.SpareNeed
 	1,  // 7: hastate.v1.Spare.rival_need:type_name -> hastate.v1.SpareNeed
 	10, // 8: hastate.v1.ServerUptime.last_event:type_name -> hastate.v1.ServerEvent
 	0,  // 9: hastate.v1.Primary.phase:type_name -> hastate.v1.GroupPhase
-	40, // 10: hastate.v1.Primary.model:type_name -> hastate.v1.ModelRef
+	41, // 10: hastate.v1.Primary.model:type_name -> hastate.v1.ModelRef
 	2,  // 11: hastate.v1.Transition.kind:type_name -> hastate.v1.TransitionKind
 	3,  // 12: hastate.v1.Transition.outcome:type_name -> hastate.v1.TransitionOutcome
-	42, // 13: hastate.v1.GetPrimaryRequest.level:type_name -> hastate.v1.ReadLevel
-	43, // 14: hastate.v1.GetPrimaryResponse.header:type_name -> hastate.v1.ReplyHeader
+	43, // 13: hastate.v1.GetPrimaryRequest.level:type_name -> hastate.v1.ReadLevel
+	44, // 14: hastate.v1.GetPrimaryResponse.header:type_name -> hastate.v1.ReplyHeader
 	12, // 15: hastate.v1.GetPrimaryResponse.primary:type_name -> hastate.v1.Primary
-	44, // 16: hastate.v1.GetPrimaryResponse.staleness:type_name -> hastate.v1.Staleness
-	42, // 17: hastate.v1.GetGroupRequest.level:type_name -> hastate.v1.ReadLevel
-	43, // 18: hastate.v1.GetGroupResponse.header:type_name -> hastate.v1.ReplyHeader
+	45, // 16: hastate.v1.GetPrimaryResponse.staleness:type_name -> hastate.v1.Staleness
+	43, // 17: hastate.v1.GetGroupRequest.level:type_name -> hastate.v1.ReadLevel
+	44, // 18: hastate.v1.GetGroupResponse.header:type_name -> hastate.v1.ReplyHeader
 	5,  // 19: hastate.v1.GetGroupResponse.group:type_name -> hastate.v1.Group
 	6,  // 20: hastate.v1.GetGroupResponse.instances:type_name -> hastate.v1.Instance
 	12, // 21: hastate.v1.GetGroupResponse.primary:type_name -> hastate.v1.Primary
-	30, // 22: hastate.v1.GetGroupResponse.drain:type_name -> hastate.v1.Drain
-	42, // 23: hastate.v1.ListGroupsRequest.level:type_name -> hastate.v1.ReadLevel
-	43, // 24: hastate.v1.ListGroupsResponse.header:type_name -> hastate.v1.ReplyHeader
+	31, // 22: hastate.v1.GetGroupResponse.drain:type_name -> hastate.v1.Drain
+	43, // 23: hastate.v1.ListGroupsRequest.level:type_name -> hastate.v1.ReadLevel
+	44, // 24: hastate.v1.ListGroupsResponse.header:type_name -> hastate.v1.ReplyHeader
 	5,  // 25: hastate.v1.ListGroupsResponse.groups:type_name -> hastate.v1.Group
 	6,  // 26: hastate.v1.ListGroupsResponse.instances:type_name -> hastate.v1.Instance
 	12, // 27: hastate.v1.ListGroupsResponse.primaries:type_name -> hastate.v1.Primary
-	30, // 28: hastate.v1.ListGroupsResponse.drains:type_name -> hastate.v1.Drain
-	43, // 29: hastate.v1.WatchResponse.header:type_name -> hastate.v1.ReplyHeader
-	5,  // 30: hastate.v1.WatchResponse.group:type_name -> hastate.v1.Group
-	12, // 31: hastate.v1.WatchResponse.primary:type_name -> hastate.v1.Primary
-	13, // 32: hastate.v1.WatchResponse.transition:type_name -> hastate.v1.Transition
-	12, // 33: hastate.v1.WatchResponse.primaries:type_name -> hastate.v1.Primary
-	45, // 34: hastate.v1.ConfigureRequest.request:type_name -> hastate.v1.RequestId
-	4,  // 35: hastate.v1.ConfigureRequest.policy:type_name -> hastate.v1.GroupPolicy
-	40, // 36: hastate.v1.ConfigureRequest.desired_model:type_name -> hastate.v1.ModelRef
-	43, // 37: hastate.v1.ConfigureResponse.header:type_name -> hastate.v1.ReplyHeader
-	5,  // 38: hastate.v1.ConfigureResponse.group:type_name -> hastate.v1.Group
-	45, // 39: hastate.v1.DeleteGroupRequest.request:type_name -> hastate.v1.RequestId
-	43, // 40: hastate.v1.DeleteGroupResponse.header:type_name -> hastate.v1.ReplyHeader
-	43, // 41: hastate.v1.SwitchoverResponse.header:type_name -> hastate.v1.ReplyHeader
-	13, // 42: hastate.v1.SwitchoverResponse.transition:type_name -> hastate.v1.Transition
-	43, // 43: hastate.v1.CancelSwitchoverResponse.header:type_name -> hastate.v1.ReplyHeader
-	43, // 44: hastate.v1.FailoverResponse.header:type_name -> hastate.v1.ReplyHeader
-	13, // 45: hastate.v1.FailoverResponse.transition:type_name -> hastate.v1.Transition
-	43, // 46: hastate.v1.PauseResponse.header:type_name -> hastate.v1.ReplyHeader
-	43, // 47: hastate.v1.ResumeResponse.header:type_name -> hastate.v1.ReplyHeader
-	42, // 48: hastate.v1.HistoryRequest.level:type_name -> hastate.v1.ReadLevel
-	43, // 49: hastate.v1.HistoryResponse.header:type_name -> hastate.v1.ReplyHeader
-	13, // 50: hastate.v1.HistoryResponse.transitions:type_name -> hastate.v1.Transition
-	13, // 51: hastate.v1.HistoryResponse.cancelled:type_name -> hastate.v1.Transition
-	39, // 52: hastate.v1.HistoryResponse.outages:type_name -> hastate.v1.HistoryResponse.OutagesEntry
-	46, // 53: hastate.v1.HistoryResponse.other_outages:type_name -> hastate.v1.Outage
-	8,  // 54: hastate.v1.HistoryResponse.spare_moves:type_name -> hastate.v1.SpareMove
-	10, // 55: hastate.v1.HistoryResponse.server_events:type_name -> hastate.v1.ServerEvent
-	46, // 56: hastate.v1.HistoryResponse.OutagesEntry.value:type_name -> hastate.v1.Outage
-	14, // 57: hastate.v1.GroupService.GetPrimary:input_type -> hastate.v1.GetPrimaryRequest
-	16, // 58: hastate.v1.GroupService.GetGroup:input_type -> hastate.v1.GetGroupRequest
-	18, // 59: hastate.v1.GroupService.ListGroups:input_type -> hastate.v1.ListGroupsRequest
-	20, // 60: hastate.v1.GroupService.Watch:input_type -> hastate.v1.WatchRequest
-	22, // 61: hastate.v1.GroupService.Configure:input_type -> hastate.v1.ConfigureRequest
-	24, // 62: hastate.v1.GroupService.DeleteGroup:input_type -> hastate.v1.DeleteGroupRequest
-	26, // 63: hastate.v1.GroupService.Switchover:input_type -> hastate.v1.SwitchoverRequest
-	28, // 64: hastate.v1.GroupService.CancelSwitchover:input_type -> hastate.v1.CancelSwitchoverRequest
-	31, // 65: hastate.v1.GroupService.Failover:input_type -> hastate.v1.FailoverRequest
-	33, // 66: hastate.v1.GroupService.Pause:input_type -> hastate.v1.PauseRequest
-	35, // 67: hastate.v1.GroupService.Resume:input_type -> hastate.v1.ResumeRequest
-	37, // 68: hastate.v1.GroupService.History:input_type -> hastate.v1.HistoryRequest
-	15, // 69: hastate.v1.GroupService.GetPrimary:output_type -> hastate.v1.GetPrimaryResponse
-	17, // 70: hastate.v1.GroupService.GetGroup:output_type -> hastate.v1.GetGroupResponse
-	19, // 71: hastate.v1.GroupService.ListGroups:output_type -> hastate.v1.ListGroupsResponse
-	21, // 72: hastate.v1.GroupService.Watch:output_type -> hastate.v1.WatchResponse
-	23, // 73: hastate.v1.GroupService.Configure:output_type -> hastate.v1.ConfigureResponse
-	25, // 74: hastate.v1.GroupService.DeleteGroup:output_type -> hastate.v1.DeleteGroupResponse
-	27, // 75: hastate.v1.GroupService.Switchover:output_type -> hastate.v1.SwitchoverResponse
-	29, // 76: hastate.v1.GroupService.CancelSwitchover:output_type -> hastate.v1.CancelSwitchoverResponse
-	32, // 77: hastate.v1.GroupService.Failover:output_type -> hastate.v1.FailoverResponse
-	34, // 78: hastate.v1.GroupService.Pause:output_type -> hastate.v1.PauseResponse
-	36, // 79: hastate.v1.GroupService.Resume:output_type -> hastate.v1.ResumeResponse
-	38, // 80: hastate.v1.GroupService.History:output_type -> hastate.v1.HistoryResponse
-	69, // [69:81] is the sub-list for method output_type
-	57, // [57:69] is the sub-list for method input_type
-	57, // [57:57] is the sub-list for extension type_name
-	57, // [57:57] is the sub-list for extension extendee
-	0,  // [0:57] is the sub-list for field type_name
+	31, // 28: hastate.v1.ListGroupsResponse.drains:type_name -> hastate.v1.Drain
+	20, // 29: hastate.v1.ListGroupsResponse.session_usage:type_name -> hastate.v1.SessionUsage
+	44, // 30: hastate.v1.WatchResponse.header:type_name -> hastate.v1.ReplyHeader
+	5,  // 31: hastate.v1.WatchResponse.group:type_name -> hastate.v1.Group
+	12, // 32: hastate.v1.WatchResponse.primary:type_name -> hastate.v1.Primary
+	13, // 33: hastate.v1.WatchResponse.transition:type_name -> hastate.v1.Transition
+	12, // 34: hastate.v1.WatchResponse.primaries:type_name -> hastate.v1.Primary
+	46, // 35: hastate.v1.ConfigureRequest.request:type_name -> hastate.v1.RequestId
+	4,  // 36: hastate.v1.ConfigureRequest.policy:type_name -> hastate.v1.GroupPolicy
+	41, // 37: hastate.v1.ConfigureRequest.desired_model:type_name -> hastate.v1.ModelRef
+	44, // 38: hastate.v1.ConfigureResponse.header:type_name -> hastate.v1.ReplyHeader
+	5,  // 39: hastate.v1.ConfigureResponse.group:type_name -> hastate.v1.Group
+	46, // 40: hastate.v1.DeleteGroupRequest.request:type_name -> hastate.v1.RequestId
+	44, // 41: hastate.v1.DeleteGroupResponse.header:type_name -> hastate.v1.ReplyHeader
+	44, // 42: hastate.v1.SwitchoverResponse.header:type_name -> hastate.v1.ReplyHeader
+	13, // 43: hastate.v1.SwitchoverResponse.transition:type_name -> hastate.v1.Transition
+	44, // 44: hastate.v1.CancelSwitchoverResponse.header:type_name -> hastate.v1.ReplyHeader
+	44, // 45: hastate.v1.FailoverResponse.header:type_name -> hastate.v1.ReplyHeader
+	13, // 46: hastate.v1.FailoverResponse.transition:type_name -> hastate.v1.Transition
+	44, // 47: hastate.v1.PauseResponse.header:type_name -> hastate.v1.ReplyHeader
+	44, // 48: hastate.v1.ResumeResponse.header:type_name -> hastate.v1.ReplyHeader
+	43, // 49: hastate.v1.HistoryRequest.level:type_name -> hastate.v1.ReadLevel
+	44, // 50: hastate.v1.HistoryResponse.header:type_name -> hastate.v1.ReplyHeader
+	13, // 51: hastate.v1.HistoryResponse.transitions:type_name -> hastate.v1.Transition
+	13, // 52: hastate.v1.HistoryResponse.cancelled:type_name -> hastate.v1.Transition
+	40, // 53: hastate.v1.HistoryResponse.outages:type_name -> hastate.v1.HistoryResponse.OutagesEntry
+	47, // 54: hastate.v1.HistoryResponse.other_outages:type_name -> hastate.v1.Outage
+	8,  // 55: hastate.v1.HistoryResponse.spare_moves:type_name -> hastate.v1.SpareMove
+	10, // 56: hastate.v1.HistoryResponse.server_events:type_name -> hastate.v1.ServerEvent
+	47, // 57: hastate.v1.HistoryResponse.OutagesEntry.value:type_name -> hastate.v1.Outage
+	14, // 58: hastate.v1.GroupService.GetPrimary:input_type -> hastate.v1.GetPrimaryRequest
+	16, // 59: hastate.v1.GroupService.GetGroup:input_type -> hastate.v1.GetGroupRequest
+	18, // 60: hastate.v1.GroupService.ListGroups:input_type -> hastate.v1.ListGroupsRequest
+	21, // 61: hastate.v1.GroupService.Watch:input_type -> hastate.v1.WatchRequest
+	23, // 62: hastate.v1.GroupService.Configure:input_type -> hastate.v1.ConfigureRequest
+	25, // 63: hastate.v1.GroupService.DeleteGroup:input_type -> hastate.v1.DeleteGroupRequest
+	27, // 64: hastate.v1.GroupService.Switchover:input_type -> hastate.v1.SwitchoverRequest
+	29, // 65: hastate.v1.GroupService.CancelSwitchover:input_type -> hastate.v1.CancelSwitchoverRequest
+	32, // 66: hastate.v1.GroupService.Failover:input_type -> hastate.v1.FailoverRequest
+	34, // 67: hastate.v1.GroupService.Pause:input_type -> hastate.v1.PauseRequest
+	36, // 68: hastate.v1.GroupService.Resume:input_type -> hastate.v1.ResumeRequest
+	38, // 69: hastate.v1.GroupService.History:input_type -> hastate.v1.HistoryRequest
+	15, // 70: hastate.v1.GroupService.GetPrimary:output_type -> hastate.v1.GetPrimaryResponse
+	17, // 71: hastate.v1.GroupService.GetGroup:output_type -> hastate.v1.GetGroupResponse
+	19, // 72: hastate.v1.GroupService.ListGroups:output_type -> hastate.v1.ListGroupsResponse
+	22, // 73: hastate.v1.GroupService.Watch:output_type -> hastate.v1.WatchResponse
+	24, // 74: hastate.v1.GroupService.Configure:output_type -> hastate.v1.ConfigureResponse
+	26, // 75: hastate.v1.GroupService.DeleteGroup:output_type -> hastate.v1.DeleteGroupResponse
+	28, // 76: hastate.v1.GroupService.Switchover:output_type -> hastate.v1.SwitchoverResponse
+	30, // 77: hastate.v1.GroupService.CancelSwitchover:output_type -> hastate.v1.CancelSwitchoverResponse
+	33, // 78: hastate.v1.GroupService.Failover:output_type -> hastate.v1.FailoverResponse
+	35, // 79: hastate.v1.GroupService.Pause:output_type -> hastate.v1.PauseResponse
+	37, // 80: hastate.v1.GroupService.Resume:output_type -> hastate.v1.ResumeResponse
+	39, // 81: hastate.v1.GroupService.History:output_type -> hastate.v1.HistoryResponse
+	70, // [70:82] is the sub-list for method output_type
+	58, // [58:70] is the sub-list for method input_type
+	58, // [58:58] is the sub-list for extension type_name
+	58, // [58:58] is the sub-list for extension extendee
+	0,  // [0:58] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_group_proto_init() }
@@ -3554,14 +3645,14 @@ func file_hastate_v1_group_proto_init() {
 	file_hastate_v1_instance_proto_init()
 	file_hastate_v1_group_proto_msgTypes[2].OneofWrappers = []any{}
 	file_hastate_v1_group_proto_msgTypes[5].OneofWrappers = []any{}
-	file_hastate_v1_group_proto_msgTypes[27].OneofWrappers = []any{}
+	file_hastate_v1_group_proto_msgTypes[28].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_group_proto_rawDesc), len(file_hastate_v1_group_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   36,
+			NumMessages:   37,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -341,7 +341,9 @@ type AppendRequest struct {
 	// New owner; empty: unchanged.
 	Owner string `protobuf:"bytes,8,opt,name=owner,proto3" json:"owner,omitempty"`
 	// Time to live of a session that this call creates.
-	TtlMs         uint64 `protobuf:"varint,9,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	TtlMs uint64 `protobuf:"varint,9,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	// Labels to add or change; the others stay. It requires feature level 5.
+	Labels        map[string]string `protobuf:"bytes,10,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -439,6 +441,13 @@ func (x *AppendRequest) GetTtlMs() uint64 {
 	return 0
 }
 
+func (x *AppendRequest) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
 type AppendResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Header   *ReplyHeader           `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -501,10 +510,14 @@ func (x *AppendResponse) GetEndOffset() uint64 {
 }
 
 type GetRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Group         string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	Id            string                 `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
-	Level         ReadLevel              `protobuf:"varint,3,opt,name=level,proto3,enum=hastate.v1.ReadLevel" json:"level,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	Id    string                 `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
+	Level ReadLevel              `protobuf:"varint,3,opt,name=level,proto3,enum=hastate.v1.ReadLevel" json:"level,omitempty"`
+	// Leave out the bytes of the stream before this offset. The session's base_offset
+	// says where the returned value begins: earlier if the stream ends before the offset,
+	// or if the node is older than 0.8.0.
+	Offset        uint64 `protobuf:"varint,4,opt,name=offset,proto3" json:"offset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -558,6 +571,13 @@ func (x *GetRequest) GetLevel() ReadLevel {
 		return x.Level
 	}
 	return ReadLevel_READ_LEVEL_UNSPECIFIED
+}
+
+func (x *GetRequest) GetOffset() uint64 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
 }
 
 type GetResponse struct {
@@ -769,6 +789,465 @@ func (x *ListResponse) GetNextPageToken() string {
 	return ""
 }
 
+type FindRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// Only ids that begin with this.
+	Prefix string `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// At most this many; 0: 100, at most 1,000.
+	PageSize uint32 `protobuf:"varint,3,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	// next_page_token of the page before.
+	PageToken string `protobuf:"bytes,4,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	// Leave out values.
+	KeysOnly bool      `protobuf:"varint,5,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
+	Level    ReadLevel `protobuf:"varint,6,opt,name=level,proto3,enum=hastate.v1.ReadLevel" json:"level,omitempty"`
+	// Only sessions that have all of these labels. At most 16.
+	Labels        map[string]string `protobuf:"bytes,7,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindRequest) Reset() {
+	*x = FindRequest{}
+	mi := &file_hastate_v1_session_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindRequest) ProtoMessage() {}
+
+func (x *FindRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_session_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindRequest.ProtoReflect.Descriptor instead.
+func (*FindRequest) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *FindRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *FindRequest) GetPrefix() string {
+	if x != nil {
+		return x.Prefix
+	}
+	return ""
+}
+
+func (x *FindRequest) GetPageSize() uint32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+func (x *FindRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+func (x *FindRequest) GetKeysOnly() bool {
+	if x != nil {
+		return x.KeysOnly
+	}
+	return false
+}
+
+func (x *FindRequest) GetLevel() ReadLevel {
+	if x != nil {
+		return x.Level
+	}
+	return ReadLevel_READ_LEVEL_UNSPECIFIED
+}
+
+func (x *FindRequest) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+type FindResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *ReplyHeader           `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// A page may be short or empty although more follow.
+	Sessions []*Session `protobuf:"bytes,2,rep,name=sessions,proto3" json:"sessions,omitempty"`
+	// Empty on the last page.
+	NextPageToken string `protobuf:"bytes,3,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindResponse) Reset() {
+	*x = FindResponse{}
+	mi := &file_hastate_v1_session_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindResponse) ProtoMessage() {}
+
+func (x *FindResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_session_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindResponse.ProtoReflect.Descriptor instead.
+func (*FindResponse) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *FindResponse) GetHeader() *ReplyHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *FindResponse) GetSessions() []*Session {
+	if x != nil {
+		return x.Sessions
+	}
+	return nil
+}
+
+func (x *FindResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+type CountRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// Only ids that begin with this.
+	Prefix string `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// Only sessions that have all of these labels. At most 16.
+	Labels map[string]string `protobuf:"bytes,3,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Level  ReadLevel         `protobuf:"varint,4,opt,name=level,proto3,enum=hastate.v1.ReadLevel" json:"level,omitempty"`
+	// Answer after a fraction of a second, with a part and next_page_token if need be.
+	Paged bool `protobuf:"varint,5,opt,name=paged,proto3" json:"paged,omitempty"`
+	// next_page_token of the part before.
+	PageToken     string `protobuf:"bytes,6,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CountRequest) Reset() {
+	*x = CountRequest{}
+	mi := &file_hastate_v1_session_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CountRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CountRequest) ProtoMessage() {}
+
+func (x *CountRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_session_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CountRequest.ProtoReflect.Descriptor instead.
+func (*CountRequest) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *CountRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *CountRequest) GetPrefix() string {
+	if x != nil {
+		return x.Prefix
+	}
+	return ""
+}
+
+func (x *CountRequest) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *CountRequest) GetLevel() ReadLevel {
+	if x != nil {
+		return x.Level
+	}
+	return ReadLevel_READ_LEVEL_UNSPECIFIED
+}
+
+func (x *CountRequest) GetPaged() bool {
+	if x != nil {
+		return x.Paged
+	}
+	return false
+}
+
+func (x *CountRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+type CountResponse struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Header   *ReplyHeader           `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Sessions uint64                 `protobuf:"varint,2,opt,name=sessions,proto3" json:"sessions,omitempty"`
+	// Their stored size, as a quota counts it.
+	Bytes uint64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// Empty on the last part, and unless the request is paged.
+	NextPageToken string `protobuf:"bytes,4,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CountResponse) Reset() {
+	*x = CountResponse{}
+	mi := &file_hastate_v1_session_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CountResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CountResponse) ProtoMessage() {}
+
+func (x *CountResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_session_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CountResponse.ProtoReflect.Descriptor instead.
+func (*CountResponse) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *CountResponse) GetHeader() *ReplyHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *CountResponse) GetSessions() uint64 {
+	if x != nil {
+		return x.Sessions
+	}
+	return 0
+}
+
+func (x *CountResponse) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *CountResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+type DeletePrefixRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// Never empty.
+	Prefix string `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// If not 0, must be the group's newest epoch, else Fenced.
+	Epoch uint64 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// Answer after a fraction of a second, with a part and next_page_token if need be.
+	Paged bool `protobuf:"varint,4,opt,name=paged,proto3" json:"paged,omitempty"`
+	// next_page_token of the part before.
+	PageToken     string `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeletePrefixRequest) Reset() {
+	*x = DeletePrefixRequest{}
+	mi := &file_hastate_v1_session_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeletePrefixRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeletePrefixRequest) ProtoMessage() {}
+
+func (x *DeletePrefixRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_session_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeletePrefixRequest.ProtoReflect.Descriptor instead.
+func (*DeletePrefixRequest) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *DeletePrefixRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *DeletePrefixRequest) GetPrefix() string {
+	if x != nil {
+		return x.Prefix
+	}
+	return ""
+}
+
+func (x *DeletePrefixRequest) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *DeletePrefixRequest) GetPaged() bool {
+	if x != nil {
+		return x.Paged
+	}
+	return false
+}
+
+func (x *DeletePrefixRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+type DeletePrefixResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *ReplyHeader           `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// How many sessions this call removed.
+	Deleted uint64 `protobuf:"varint,2,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	// Empty on the last part, and unless the request is paged.
+	NextPageToken string `protobuf:"bytes,3,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeletePrefixResponse) Reset() {
+	*x = DeletePrefixResponse{}
+	mi := &file_hastate_v1_session_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeletePrefixResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeletePrefixResponse) ProtoMessage() {}
+
+func (x *DeletePrefixResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_session_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeletePrefixResponse.ProtoReflect.Descriptor instead.
+func (*DeletePrefixResponse) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *DeletePrefixResponse) GetHeader() *ReplyHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *DeletePrefixResponse) GetDeleted() uint64 {
+	if x != nil {
+		return x.Deleted
+	}
+	return 0
+}
+
+func (x *DeletePrefixResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
 type DeleteRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Request *RequestId             `protobuf:"bytes,1,opt,name=request,proto3" json:"request,omitempty"`
@@ -784,7 +1263,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_hastate_v1_session_proto_msgTypes[9]
+	mi := &file_hastate_v1_session_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -796,7 +1275,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_session_proto_msgTypes[9]
+	mi := &file_hastate_v1_session_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -809,7 +1288,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_session_proto_rawDescGZIP(), []int{9}
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DeleteRequest) GetRequest() *RequestId {
@@ -859,7 +1338,7 @@ type DeleteResponse struct {
 
 func (x *DeleteResponse) Reset() {
 	*x = DeleteResponse{}
-	mi := &file_hastate_v1_session_proto_msgTypes[10]
+	mi := &file_hastate_v1_session_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -871,7 +1350,7 @@ func (x *DeleteResponse) String() string {
 func (*DeleteResponse) ProtoMessage() {}
 
 func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_session_proto_msgTypes[10]
+	mi := &file_hastate_v1_session_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -884,7 +1363,7 @@ func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_session_proto_rawDescGZIP(), []int{10}
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DeleteResponse) GetHeader() *ReplyHeader {
@@ -923,7 +1402,7 @@ type TouchRequest struct {
 
 func (x *TouchRequest) Reset() {
 	*x = TouchRequest{}
-	mi := &file_hastate_v1_session_proto_msgTypes[11]
+	mi := &file_hastate_v1_session_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -935,7 +1414,7 @@ func (x *TouchRequest) String() string {
 func (*TouchRequest) ProtoMessage() {}
 
 func (x *TouchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_session_proto_msgTypes[11]
+	mi := &file_hastate_v1_session_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -948,7 +1427,7 @@ func (x *TouchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TouchRequest.ProtoReflect.Descriptor instead.
 func (*TouchRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_session_proto_rawDescGZIP(), []int{11}
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *TouchRequest) GetRequest() *RequestId {
@@ -996,7 +1475,7 @@ type TouchResponse struct {
 
 func (x *TouchResponse) Reset() {
 	*x = TouchResponse{}
-	mi := &file_hastate_v1_session_proto_msgTypes[12]
+	mi := &file_hastate_v1_session_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1008,7 +1487,7 @@ func (x *TouchResponse) String() string {
 func (*TouchResponse) ProtoMessage() {}
 
 func (x *TouchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_session_proto_msgTypes[12]
+	mi := &file_hastate_v1_session_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1021,7 +1500,7 @@ func (x *TouchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TouchResponse.ProtoReflect.Descriptor instead.
 func (*TouchResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_session_proto_rawDescGZIP(), []int{12}
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *TouchResponse) GetHeader() *ReplyHeader {
@@ -1055,7 +1534,7 @@ type SessionOp struct {
 
 func (x *SessionOp) Reset() {
 	*x = SessionOp{}
-	mi := &file_hastate_v1_session_proto_msgTypes[13]
+	mi := &file_hastate_v1_session_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1067,7 +1546,7 @@ func (x *SessionOp) String() string {
 func (*SessionOp) ProtoMessage() {}
 
 func (x *SessionOp) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_session_proto_msgTypes[13]
+	mi := &file_hastate_v1_session_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1080,7 +1559,7 @@ func (x *SessionOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionOp.ProtoReflect.Descriptor instead.
 func (*SessionOp) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_session_proto_rawDescGZIP(), []int{13}
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SessionOp) GetOp() isSessionOp_Op {
@@ -1169,7 +1648,7 @@ type SessionOpResult struct {
 
 func (x *SessionOpResult) Reset() {
 	*x = SessionOpResult{}
-	mi := &file_hastate_v1_session_proto_msgTypes[14]
+	mi := &file_hastate_v1_session_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1181,7 +1660,7 @@ func (x *SessionOpResult) String() string {
 func (*SessionOpResult) ProtoMessage() {}
 
 func (x *SessionOpResult) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_session_proto_msgTypes[14]
+	mi := &file_hastate_v1_session_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1194,7 +1673,7 @@ func (x *SessionOpResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionOpResult.ProtoReflect.Descriptor instead.
 func (*SessionOpResult) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_session_proto_rawDescGZIP(), []int{14}
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SessionOpResult) GetRevision() uint64 {
@@ -1221,7 +1700,7 @@ func (x *SessionOpResult) GetDeleted() bool {
 type BatchRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Request *RequestId             `protobuf:"bytes,1,opt,name=request,proto3" json:"request,omitempty"`
-	// At most 256, all of one group.
+	// At most 256 and 1 MiB, all of one group.
 	Ops           []*SessionOp `protobuf:"bytes,2,rep,name=ops,proto3" json:"ops,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1229,7 +1708,7 @@ type BatchRequest struct {
 
 func (x *BatchRequest) Reset() {
 	*x = BatchRequest{}
-	mi := &file_hastate_v1_session_proto_msgTypes[15]
+	mi := &file_hastate_v1_session_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1241,7 +1720,7 @@ func (x *BatchRequest) String() string {
 func (*BatchRequest) ProtoMessage() {}
 
 func (x *BatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_session_proto_msgTypes[15]
+	mi := &file_hastate_v1_session_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1254,7 +1733,7 @@ func (x *BatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchRequest.ProtoReflect.Descriptor instead.
 func (*BatchRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_session_proto_rawDescGZIP(), []int{15}
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *BatchRequest) GetRequest() *RequestId {
@@ -1282,7 +1761,7 @@ type BatchResponse struct {
 
 func (x *BatchResponse) Reset() {
 	*x = BatchResponse{}
-	mi := &file_hastate_v1_session_proto_msgTypes[16]
+	mi := &file_hastate_v1_session_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1294,7 +1773,7 @@ func (x *BatchResponse) String() string {
 func (*BatchResponse) ProtoMessage() {}
 
 func (x *BatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_session_proto_msgTypes[16]
+	mi := &file_hastate_v1_session_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1307,7 +1786,7 @@ func (x *BatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchResponse.ProtoReflect.Descriptor instead.
 func (*BatchResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_session_proto_rawDescGZIP(), []int{16}
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *BatchResponse) GetHeader() *ReplyHeader {
@@ -1331,13 +1810,18 @@ type WatchSessionsRequest struct {
 	Prefix string `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// Send changes after this revision; 0: start with the current records.
 	AfterRevision uint64 `protobuf:"varint,3,opt,name=after_revision,json=afterRevision,proto3" json:"after_revision,omitempty"`
+	// Leave out values. A node older than 0.8.0 sends them anyway.
+	KeysOnly bool `protobuf:"varint,4,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
+	// Where possible, send only the bytes that were appended: see SessionEvent.appended.
+	// It excludes keys_only.
+	Appends       bool `protobuf:"varint,5,opt,name=appends,proto3" json:"appends,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WatchSessionsRequest) Reset() {
 	*x = WatchSessionsRequest{}
-	mi := &file_hastate_v1_session_proto_msgTypes[17]
+	mi := &file_hastate_v1_session_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1349,7 +1833,7 @@ func (x *WatchSessionsRequest) String() string {
 func (*WatchSessionsRequest) ProtoMessage() {}
 
 func (x *WatchSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_session_proto_msgTypes[17]
+	mi := &file_hastate_v1_session_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1362,7 +1846,7 @@ func (x *WatchSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchSessionsRequest.ProtoReflect.Descriptor instead.
 func (*WatchSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_session_proto_rawDescGZIP(), []int{17}
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *WatchSessionsRequest) GetGroup() string {
@@ -1386,6 +1870,20 @@ func (x *WatchSessionsRequest) GetAfterRevision() uint64 {
 	return 0
 }
 
+func (x *WatchSessionsRequest) GetKeysOnly() bool {
+	if x != nil {
+		return x.KeysOnly
+	}
+	return false
+}
+
+func (x *WatchSessionsRequest) GetAppends() bool {
+	if x != nil {
+		return x.Appends
+	}
+	return false
+}
+
 // SessionEvent is one change.
 type SessionEvent struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1395,14 +1893,21 @@ type SessionEvent struct {
 	Session *Session `protobuf:"bytes,2,opt,name=session,proto3" json:"session,omitempty"`
 	Deleted bool     `protobuf:"varint,3,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	// The deletion was an expiry.
-	Expired       bool `protobuf:"varint,4,opt,name=expired,proto3" json:"expired,omitempty"`
+	Expired bool `protobuf:"varint,4,opt,name=expired,proto3" json:"expired,omitempty"`
+	// The session's value has only the bytes that follow those of its last event on this
+	// watch, and its base_offset is where they begin. Otherwise the value is whole, and
+	// replaces what the watcher has: so it is in the first event of a session after a
+	// watch has begun or resumed, and after a put.
+	Appended bool `protobuf:"varint,5,opt,name=appended,proto3" json:"appended,omitempty"`
+	// With appended: the session no longer keeps the bytes before this offset.
+	TrimBefore    uint64 `protobuf:"varint,6,opt,name=trim_before,json=trimBefore,proto3" json:"trim_before,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SessionEvent) Reset() {
 	*x = SessionEvent{}
-	mi := &file_hastate_v1_session_proto_msgTypes[18]
+	mi := &file_hastate_v1_session_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1414,7 +1919,7 @@ func (x *SessionEvent) String() string {
 func (*SessionEvent) ProtoMessage() {}
 
 func (x *SessionEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_session_proto_msgTypes[18]
+	mi := &file_hastate_v1_session_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1427,7 +1932,7 @@ func (x *SessionEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionEvent.ProtoReflect.Descriptor instead.
 func (*SessionEvent) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_session_proto_rawDescGZIP(), []int{18}
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SessionEvent) GetRevision() uint64 {
@@ -1458,6 +1963,20 @@ func (x *SessionEvent) GetExpired() bool {
 	return false
 }
 
+func (x *SessionEvent) GetAppended() bool {
+	if x != nil {
+		return x.Appended
+	}
+	return false
+}
+
+func (x *SessionEvent) GetTrimBefore() uint64 {
+	if x != nil {
+		return x.TrimBefore
+	}
+	return 0
+}
+
 type WatchSessionsResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *ReplyHeader           `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -1472,7 +1991,7 @@ type WatchSessionsResponse struct {
 
 func (x *WatchSessionsResponse) Reset() {
 	*x = WatchSessionsResponse{}
-	mi := &file_hastate_v1_session_proto_msgTypes[19]
+	mi := &file_hastate_v1_session_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1484,7 +2003,7 @@ func (x *WatchSessionsResponse) String() string {
 func (*WatchSessionsResponse) ProtoMessage() {}
 
 func (x *WatchSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_session_proto_msgTypes[19]
+	mi := &file_hastate_v1_session_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1497,7 +2016,7 @@ func (x *WatchSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchSessionsResponse.ProtoReflect.Descriptor instead.
 func (*WatchSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_session_proto_rawDescGZIP(), []int{19}
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *WatchSessionsResponse) GetHeader() *ReplyHeader {
@@ -1539,7 +2058,7 @@ type SharedWatchBegin struct {
 
 func (x *SharedWatchBegin) Reset() {
 	*x = SharedWatchBegin{}
-	mi := &file_hastate_v1_session_proto_msgTypes[20]
+	mi := &file_hastate_v1_session_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1551,7 +2070,7 @@ func (x *SharedWatchBegin) String() string {
 func (*SharedWatchBegin) ProtoMessage() {}
 
 func (x *SharedWatchBegin) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_session_proto_msgTypes[20]
+	mi := &file_hastate_v1_session_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1564,7 +2083,7 @@ func (x *SharedWatchBegin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedWatchBegin.ProtoReflect.Descriptor instead.
 func (*SharedWatchBegin) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_session_proto_rawDescGZIP(), []int{20}
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SharedWatchBegin) GetId() uint64 {
@@ -1599,7 +2118,7 @@ type SharedWatchMore struct {
 
 func (x *SharedWatchMore) Reset() {
 	*x = SharedWatchMore{}
-	mi := &file_hastate_v1_session_proto_msgTypes[21]
+	mi := &file_hastate_v1_session_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1611,7 +2130,7 @@ func (x *SharedWatchMore) String() string {
 func (*SharedWatchMore) ProtoMessage() {}
 
 func (x *SharedWatchMore) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_session_proto_msgTypes[21]
+	mi := &file_hastate_v1_session_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1624,7 +2143,7 @@ func (x *SharedWatchMore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedWatchMore.ProtoReflect.Descriptor instead.
 func (*SharedWatchMore) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_session_proto_rawDescGZIP(), []int{21}
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SharedWatchMore) GetId() uint64 {
@@ -1656,7 +2175,7 @@ type SharedWatchRequest struct {
 
 func (x *SharedWatchRequest) Reset() {
 	*x = SharedWatchRequest{}
-	mi := &file_hastate_v1_session_proto_msgTypes[22]
+	mi := &file_hastate_v1_session_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1668,7 +2187,7 @@ func (x *SharedWatchRequest) String() string {
 func (*SharedWatchRequest) ProtoMessage() {}
 
 func (x *SharedWatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_session_proto_msgTypes[22]
+	mi := &file_hastate_v1_session_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1681,7 +2200,7 @@ func (x *SharedWatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedWatchRequest.ProtoReflect.Descriptor instead.
 func (*SharedWatchRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_session_proto_rawDescGZIP(), []int{22}
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SharedWatchRequest) GetEnd() []uint64 {
@@ -1730,7 +2249,7 @@ type SharedWatchNotice struct {
 
 func (x *SharedWatchNotice) Reset() {
 	*x = SharedWatchNotice{}
-	mi := &file_hastate_v1_session_proto_msgTypes[23]
+	mi := &file_hastate_v1_session_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1742,7 +2261,7 @@ func (x *SharedWatchNotice) String() string {
 func (*SharedWatchNotice) ProtoMessage() {}
 
 func (x *SharedWatchNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_session_proto_msgTypes[23]
+	mi := &file_hastate_v1_session_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1755,7 +2274,7 @@ func (x *SharedWatchNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedWatchNotice.ProtoReflect.Descriptor instead.
 func (*SharedWatchNotice) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_session_proto_rawDescGZIP(), []int{23}
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SharedWatchNotice) GetIds() []uint64 {
@@ -1820,7 +2339,7 @@ type SharedWatchResponse struct {
 
 func (x *SharedWatchResponse) Reset() {
 	*x = SharedWatchResponse{}
-	mi := &file_hastate_v1_session_proto_msgTypes[24]
+	mi := &file_hastate_v1_session_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1832,7 +2351,7 @@ func (x *SharedWatchResponse) String() string {
 func (*SharedWatchResponse) ProtoMessage() {}
 
 func (x *SharedWatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_session_proto_msgTypes[24]
+	mi := &file_hastate_v1_session_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1845,7 +2364,7 @@ func (x *SharedWatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedWatchResponse.ProtoReflect.Descriptor instead.
 func (*SharedWatchResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_session_proto_rawDescGZIP(), []int{24}
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SharedWatchResponse) GetHeader() *ReplyHeader {
@@ -1872,7 +2391,7 @@ type OpenClientRequest struct {
 
 func (x *OpenClientRequest) Reset() {
 	*x = OpenClientRequest{}
-	mi := &file_hastate_v1_session_proto_msgTypes[25]
+	mi := &file_hastate_v1_session_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1884,7 +2403,7 @@ func (x *OpenClientRequest) String() string {
 func (*OpenClientRequest) ProtoMessage() {}
 
 func (x *OpenClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_session_proto_msgTypes[25]
+	mi := &file_hastate_v1_session_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1897,7 +2416,7 @@ func (x *OpenClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenClientRequest.ProtoReflect.Descriptor instead.
 func (*OpenClientRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_session_proto_rawDescGZIP(), []int{25}
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *OpenClientRequest) GetName() string {
@@ -1923,7 +2442,7 @@ type OpenClientResponse struct {
 
 func (x *OpenClientResponse) Reset() {
 	*x = OpenClientResponse{}
-	mi := &file_hastate_v1_session_proto_msgTypes[26]
+	mi := &file_hastate_v1_session_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1935,7 +2454,7 @@ func (x *OpenClientResponse) String() string {
 func (*OpenClientResponse) ProtoMessage() {}
 
 func (x *OpenClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_session_proto_msgTypes[26]
+	mi := &file_hastate_v1_session_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1948,7 +2467,7 @@ func (x *OpenClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenClientResponse.ProtoReflect.Descriptor instead.
 func (*OpenClientResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_session_proto_rawDescGZIP(), []int{26}
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *OpenClientResponse) GetHeader() *ReplyHeader {
@@ -1991,7 +2510,7 @@ type CloseClientRequest struct {
 
 func (x *CloseClientRequest) Reset() {
 	*x = CloseClientRequest{}
-	mi := &file_hastate_v1_session_proto_msgTypes[27]
+	mi := &file_hastate_v1_session_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2003,7 +2522,7 @@ func (x *CloseClientRequest) String() string {
 func (*CloseClientRequest) ProtoMessage() {}
 
 func (x *CloseClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_session_proto_msgTypes[27]
+	mi := &file_hastate_v1_session_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2016,7 +2535,7 @@ func (x *CloseClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseClientRequest.ProtoReflect.Descriptor instead.
 func (*CloseClientRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_session_proto_rawDescGZIP(), []int{27}
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *CloseClientRequest) GetClient() uint64 {
@@ -2042,7 +2561,7 @@ type CloseClientResponse struct {
 
 func (x *CloseClientResponse) Reset() {
 	*x = CloseClientResponse{}
-	mi := &file_hastate_v1_session_proto_msgTypes[28]
+	mi := &file_hastate_v1_session_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2054,7 +2573,7 @@ func (x *CloseClientResponse) String() string {
 func (*CloseClientResponse) ProtoMessage() {}
 
 func (x *CloseClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_session_proto_msgTypes[28]
+	mi := &file_hastate_v1_session_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2067,7 +2586,7 @@ func (x *CloseClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseClientResponse.ProtoReflect.Descriptor instead.
 func (*CloseClientResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_session_proto_rawDescGZIP(), []int{28}
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CloseClientResponse) GetHeader() *ReplyHeader {
@@ -2094,7 +2613,7 @@ type PipelineItem struct {
 
 func (x *PipelineItem) Reset() {
 	*x = PipelineItem{}
-	mi := &file_hastate_v1_session_proto_msgTypes[29]
+	mi := &file_hastate_v1_session_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2106,7 +2625,7 @@ func (x *PipelineItem) String() string {
 func (*PipelineItem) ProtoMessage() {}
 
 func (x *PipelineItem) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_session_proto_msgTypes[29]
+	mi := &file_hastate_v1_session_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2119,7 +2638,7 @@ func (x *PipelineItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PipelineItem.ProtoReflect.Descriptor instead.
 func (*PipelineItem) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_session_proto_rawDescGZIP(), []int{29}
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *PipelineItem) GetId() uint64 {
@@ -2160,7 +2679,7 @@ type PipelineRequest struct {
 
 func (x *PipelineRequest) Reset() {
 	*x = PipelineRequest{}
-	mi := &file_hastate_v1_session_proto_msgTypes[30]
+	mi := &file_hastate_v1_session_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2172,7 +2691,7 @@ func (x *PipelineRequest) String() string {
 func (*PipelineRequest) ProtoMessage() {}
 
 func (x *PipelineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_session_proto_msgTypes[30]
+	mi := &file_hastate_v1_session_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2185,7 +2704,7 @@ func (x *PipelineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PipelineRequest.ProtoReflect.Descriptor instead.
 func (*PipelineRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_session_proto_rawDescGZIP(), []int{30}
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *PipelineRequest) GetItems() []*PipelineItem {
@@ -2218,7 +2737,7 @@ type PipelineResult struct {
 
 func (x *PipelineResult) Reset() {
 	*x = PipelineResult{}
-	mi := &file_hastate_v1_session_proto_msgTypes[31]
+	mi := &file_hastate_v1_session_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2230,7 +2749,7 @@ func (x *PipelineResult) String() string {
 func (*PipelineResult) ProtoMessage() {}
 
 func (x *PipelineResult) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_session_proto_msgTypes[31]
+	mi := &file_hastate_v1_session_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2243,7 +2762,7 @@ func (x *PipelineResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PipelineResult.ProtoReflect.Descriptor instead.
 func (*PipelineResult) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_session_proto_rawDescGZIP(), []int{31}
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *PipelineResult) GetId() uint64 {
@@ -2308,7 +2827,7 @@ type PipelineResponse struct {
 
 func (x *PipelineResponse) Reset() {
 	*x = PipelineResponse{}
-	mi := &file_hastate_v1_session_proto_msgTypes[32]
+	mi := &file_hastate_v1_session_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2320,7 +2839,7 @@ func (x *PipelineResponse) String() string {
 func (*PipelineResponse) ProtoMessage() {}
 
 func (x *PipelineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_session_proto_msgTypes[32]
+	mi := &file_hastate_v1_session_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2333,7 +2852,7 @@ func (x *PipelineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PipelineResponse.ProtoReflect.Descriptor instead.
 func (*PipelineResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_session_proto_rawDescGZIP(), []int{32}
+	return file_hastate_v1_session_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PipelineResponse) GetHeader() *ReplyHeader {
@@ -2396,7 +2915,7 @@ const file_hastate_v1_session_proto_rawDesc = "" +
 	"\x05epoch\x18\x05 \x01(\x04R\x05epoch\"Z\n" +
 	"\vPutResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x04R\brevision\"\xf6\x01\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\"\xf0\x02\n" +
 	"\rAppendRequest\x12/\n" +
 	"\arequest\x18\x01 \x01(\v2\x15.hastate.v1.RequestIdR\arequest\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x0e\n" +
@@ -2407,17 +2926,23 @@ const file_hastate_v1_session_proto_rawDesc = "" +
 	"\vtrim_before\x18\a \x01(\x04R\n" +
 	"trimBefore\x12\x14\n" +
 	"\x05owner\x18\b \x01(\tR\x05owner\x12\x15\n" +
-	"\x06ttl_ms\x18\t \x01(\x04R\x05ttlMs\"|\n" +
+	"\x06ttl_ms\x18\t \x01(\x04R\x05ttlMs\x12=\n" +
+	"\x06labels\x18\n" +
+	" \x03(\v2%.hastate.v1.AppendRequest.LabelsEntryR\x06labels\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"|\n" +
 	"\x0eAppendResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x1d\n" +
 	"\n" +
-	"end_offset\x18\x03 \x01(\x04R\tendOffset\"_\n" +
+	"end_offset\x18\x03 \x01(\x04R\tendOffset\"w\n" +
 	"\n" +
 	"GetRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12+\n" +
-	"\x05level\x18\x03 \x01(\x0e2\x15.hastate.v1.ReadLevelR\x05level\"\xa2\x01\n" +
+	"\x05level\x18\x03 \x01(\x0e2\x15.hastate.v1.ReadLevelR\x05level\x12\x16\n" +
+	"\x06offset\x18\x04 \x01(\x04R\x06offset\"\xa2\x01\n" +
 	"\vGetResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12-\n" +
 	"\asession\x18\x02 \x01(\v2\x13.hastate.v1.SessionR\asession\x123\n" +
@@ -2433,6 +2958,49 @@ const file_hastate_v1_session_proto_rawDesc = "" +
 	"\fListResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12/\n" +
 	"\bsessions\x18\x02 \x03(\v2\x13.hastate.v1.SessionR\bsessions\x12&\n" +
+	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"\xb9\x02\n" +
+	"\vFindRequest\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
+	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12\x1b\n" +
+	"\tpage_size\x18\x03 \x01(\rR\bpageSize\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x04 \x01(\tR\tpageToken\x12\x1b\n" +
+	"\tkeys_only\x18\x05 \x01(\bR\bkeysOnly\x12+\n" +
+	"\x05level\x18\x06 \x01(\x0e2\x15.hastate.v1.ReadLevelR\x05level\x12;\n" +
+	"\x06labels\x18\a \x03(\v2#.hastate.v1.FindRequest.LabelsEntryR\x06labels\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x98\x01\n" +
+	"\fFindResponse\x12/\n" +
+	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12/\n" +
+	"\bsessions\x18\x02 \x03(\v2\x13.hastate.v1.SessionR\bsessions\x12&\n" +
+	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"\x97\x02\n" +
+	"\fCountRequest\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
+	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12<\n" +
+	"\x06labels\x18\x03 \x03(\v2$.hastate.v1.CountRequest.LabelsEntryR\x06labels\x12+\n" +
+	"\x05level\x18\x04 \x01(\x0e2\x15.hastate.v1.ReadLevelR\x05level\x12\x14\n" +
+	"\x05paged\x18\x05 \x01(\bR\x05paged\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x06 \x01(\tR\tpageToken\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9a\x01\n" +
+	"\rCountResponse\x12/\n" +
+	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12\x1a\n" +
+	"\bsessions\x18\x02 \x01(\x04R\bsessions\x12\x14\n" +
+	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12&\n" +
+	"\x0fnext_page_token\x18\x04 \x01(\tR\rnextPageToken\"\x8e\x01\n" +
+	"\x13DeletePrefixRequest\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
+	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12\x14\n" +
+	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x14\n" +
+	"\x05paged\x18\x04 \x01(\bR\x05paged\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x05 \x01(\tR\tpageToken\"\x89\x01\n" +
+	"\x14DeletePrefixResponse\x12/\n" +
+	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12\x18\n" +
+	"\adeleted\x18\x02 \x01(\x04R\adeleted\x12&\n" +
 	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"\x9d\x01\n" +
 	"\rDeleteRequest\x12/\n" +
 	"\arequest\x18\x01 \x01(\v2\x15.hastate.v1.RequestIdR\arequest\x12\x14\n" +
@@ -2470,16 +3038,21 @@ const file_hastate_v1_session_proto_rawDesc = "" +
 	"\x03ops\x18\x02 \x03(\v2\x15.hastate.v1.SessionOpR\x03ops\"w\n" +
 	"\rBatchResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x125\n" +
-	"\aresults\x18\x02 \x03(\v2\x1b.hastate.v1.SessionOpResultR\aresults\"k\n" +
+	"\aresults\x18\x02 \x03(\v2\x1b.hastate.v1.SessionOpResultR\aresults\"\xa2\x01\n" +
 	"\x14WatchSessionsRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12%\n" +
-	"\x0eafter_revision\x18\x03 \x01(\x04R\rafterRevision\"\x8d\x01\n" +
+	"\x0eafter_revision\x18\x03 \x01(\x04R\rafterRevision\x12\x1b\n" +
+	"\tkeys_only\x18\x04 \x01(\bR\bkeysOnly\x12\x18\n" +
+	"\aappends\x18\x05 \x01(\bR\aappends\"\xca\x01\n" +
 	"\fSessionEvent\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12-\n" +
 	"\asession\x18\x02 \x01(\v2\x13.hastate.v1.SessionR\asession\x12\x18\n" +
 	"\adeleted\x18\x03 \x01(\bR\adeleted\x12\x18\n" +
-	"\aexpired\x18\x04 \x01(\bR\aexpired\"\x96\x01\n" +
+	"\aexpired\x18\x04 \x01(\bR\aexpired\x12\x1a\n" +
+	"\bappended\x18\x05 \x01(\bR\bappended\x12\x1f\n" +
+	"\vtrim_before\x18\x06 \x01(\x04R\n" +
+	"trimBefore\"\x96\x01\n" +
 	"\x15WatchSessionsResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x120\n" +
 	"\x06events\x18\x02 \x03(\v2\x18.hastate.v1.SessionEventR\x06events\x12\x1a\n" +
@@ -2536,7 +3109,7 @@ const file_hastate_v1_session_proto_rawDesc = "" +
 	"\x10PipelineResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x124\n" +
 	"\aresults\x18\x02 \x03(\v2\x1a.hastate.v1.PipelineResultR\aresults\x12%\n" +
-	"\x0eleader_address\x18\x03 \x01(\tR\rleaderAddress2\xcd\x06\n" +
+	"\x0eleader_address\x18\x03 \x01(\tR\rleaderAddress2\x99\b\n" +
 	"\x0eSessionService\x12K\n" +
 	"\n" +
 	"OpenClient\x12\x1d.hastate.v1.OpenClientRequest\x1a\x1e.hastate.v1.OpenClientResponse\x12N\n" +
@@ -2544,8 +3117,11 @@ const file_hastate_v1_session_proto_rawDesc = "" +
 	"\x03Put\x12\x16.hastate.v1.PutRequest\x1a\x17.hastate.v1.PutResponse\x12?\n" +
 	"\x06Append\x12\x19.hastate.v1.AppendRequest\x1a\x1a.hastate.v1.AppendResponse\x126\n" +
 	"\x03Get\x12\x16.hastate.v1.GetRequest\x1a\x17.hastate.v1.GetResponse\x129\n" +
-	"\x04List\x12\x17.hastate.v1.ListRequest\x1a\x18.hastate.v1.ListResponse\x12?\n" +
-	"\x06Delete\x12\x19.hastate.v1.DeleteRequest\x1a\x1a.hastate.v1.DeleteResponse\x12<\n" +
+	"\x04List\x12\x17.hastate.v1.ListRequest\x1a\x18.hastate.v1.ListResponse\x129\n" +
+	"\x04Find\x12\x17.hastate.v1.FindRequest\x1a\x18.hastate.v1.FindResponse\x12<\n" +
+	"\x05Count\x12\x18.hastate.v1.CountRequest\x1a\x19.hastate.v1.CountResponse\x12?\n" +
+	"\x06Delete\x12\x19.hastate.v1.DeleteRequest\x1a\x1a.hastate.v1.DeleteResponse\x12Q\n" +
+	"\fDeletePrefix\x12\x1f.hastate.v1.DeletePrefixRequest\x1a .hastate.v1.DeletePrefixResponse\x12<\n" +
 	"\x05Touch\x12\x18.hastate.v1.TouchRequest\x1a\x19.hastate.v1.TouchResponse\x12<\n" +
 	"\x05Batch\x12\x18.hastate.v1.BatchRequest\x1a\x19.hastate.v1.BatchResponse\x12V\n" +
 	"\rWatchSessions\x12 .hastate.v1.WatchSessionsRequest\x1a!.hastate.v1.WatchSessionsResponse0\x01\x12R\n" +
@@ -2564,7 +3140,7 @@ func file_hastate_v1_session_proto_rawDescGZIP() []byte {
 	return file_hastate_v1_session_proto_rawDescData
 }
 
-var file_hastate_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
+var file_hastate_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
 var file_hastate_v1_session_proto_goTypes = []any{
 	(*Session)(nil),               // 0: hastate.v1.Session
 	(*PutRequest)(nil),            // 1: hastate.v1.PutRequest
@@ -2575,112 +3151,136 @@ var file_hastate_v1_session_proto_goTypes = []any{
 	(*GetResponse)(nil),           // 6: hastate.v1.GetResponse
 	(*ListRequest)(nil),           // 7: hastate.v1.ListRequest
 	(*ListResponse)(nil),          // 8: hastate.v1.ListResponse
-	(*DeleteRequest)(nil),         // 9: hastate.v1.DeleteRequest
-	(*DeleteResponse)(nil),        // 10: hastate.v1.DeleteResponse
-	(*TouchRequest)(nil),          // 11: hastate.v1.TouchRequest
-	(*TouchResponse)(nil),         // 12: hastate.v1.TouchResponse
-	(*SessionOp)(nil),             // 13: hastate.v1.SessionOp
-	(*SessionOpResult)(nil),       // 14: hastate.v1.SessionOpResult
-	(*BatchRequest)(nil),          // 15: hastate.v1.BatchRequest
-	(*BatchResponse)(nil),         // 16: hastate.v1.BatchResponse
-	(*WatchSessionsRequest)(nil),  // 17: hastate.v1.WatchSessionsRequest
-	(*SessionEvent)(nil),          // 18: hastate.v1.SessionEvent
-	(*WatchSessionsResponse)(nil), // 19: hastate.v1.WatchSessionsResponse
-	(*SharedWatchBegin)(nil),      // 20: hastate.v1.SharedWatchBegin
-	(*SharedWatchMore)(nil),       // 21: hastate.v1.SharedWatchMore
-	(*SharedWatchRequest)(nil),    // 22: hastate.v1.SharedWatchRequest
-	(*SharedWatchNotice)(nil),     // 23: hastate.v1.SharedWatchNotice
-	(*SharedWatchResponse)(nil),   // 24: hastate.v1.SharedWatchResponse
-	(*OpenClientRequest)(nil),     // 25: hastate.v1.OpenClientRequest
-	(*OpenClientResponse)(nil),    // 26: hastate.v1.OpenClientResponse
-	(*CloseClientRequest)(nil),    // 27: hastate.v1.CloseClientRequest
-	(*CloseClientResponse)(nil),   // 28: hastate.v1.CloseClientResponse
-	(*PipelineItem)(nil),          // 29: hastate.v1.PipelineItem
-	(*PipelineRequest)(nil),       // 30: hastate.v1.PipelineRequest
-	(*PipelineResult)(nil),        // 31: hastate.v1.PipelineResult
-	(*PipelineResponse)(nil),      // 32: hastate.v1.PipelineResponse
-	nil,                           // 33: hastate.v1.Session.PointersEntry
-	nil,                           // 34: hastate.v1.Session.LabelsEntry
-	(*RequestId)(nil),             // 35: hastate.v1.RequestId
-	(*ReplyHeader)(nil),           // 36: hastate.v1.ReplyHeader
-	(ReadLevel)(0),                // 37: hastate.v1.ReadLevel
-	(*Staleness)(nil),             // 38: hastate.v1.Staleness
+	(*FindRequest)(nil),           // 9: hastate.v1.FindRequest
+	(*FindResponse)(nil),          // 10: hastate.v1.FindResponse
+	(*CountRequest)(nil),          // 11: hastate.v1.CountRequest
+	(*CountResponse)(nil),         // 12: hastate.v1.CountResponse
+	(*DeletePrefixRequest)(nil),   // 13: hastate.v1.DeletePrefixRequest
+	(*DeletePrefixResponse)(nil),  // 14: hastate.v1.DeletePrefixResponse
+	(*DeleteRequest)(nil),         // 15: hastate.v1.DeleteRequest
+	(*DeleteResponse)(nil),        // 16: hastate.v1.DeleteResponse
+	(*TouchRequest)(nil),          // 17: hastate.v1.TouchRequest
+	(*TouchResponse)(nil),         // 18: hastate.v1.TouchResponse
+	(*SessionOp)(nil),             // 19: hastate.v1.SessionOp
+	(*SessionOpResult)(nil),       // 20: hastate.v1.SessionOpResult
+	(*BatchRequest)(nil),          // 21: hastate.v1.BatchRequest
+	(*BatchResponse)(nil),         // 22: hastate.v1.BatchResponse
+	(*WatchSessionsRequest)(nil),  // 23: hastate.v1.WatchSessionsRequest
+	(*SessionEvent)(nil),          // 24: hastate.v1.SessionEvent
+	(*WatchSessionsResponse)(nil), // 25: hastate.v1.WatchSessionsResponse
+	(*SharedWatchBegin)(nil),      // 26: hastate.v1.SharedWatchBegin
+	(*SharedWatchMore)(nil),       // 27: hastate.v1.SharedWatchMore
+	(*SharedWatchRequest)(nil),    // 28: hastate.v1.SharedWatchRequest
+	(*SharedWatchNotice)(nil),     // 29: hastate.v1.SharedWatchNotice
+	(*SharedWatchResponse)(nil),   // 30: hastate.v1.SharedWatchResponse
+	(*OpenClientRequest)(nil),     // 31: hastate.v1.OpenClientRequest
+	(*OpenClientResponse)(nil),    // 32: hastate.v1.OpenClientResponse
+	(*CloseClientRequest)(nil),    // 33: hastate.v1.CloseClientRequest
+	(*CloseClientResponse)(nil),   // 34: hastate.v1.CloseClientResponse
+	(*PipelineItem)(nil),          // 35: hastate.v1.PipelineItem
+	(*PipelineRequest)(nil),       // 36: hastate.v1.PipelineRequest
+	(*PipelineResult)(nil),        // 37: hastate.v1.PipelineResult
+	(*PipelineResponse)(nil),      // 38: hastate.v1.PipelineResponse
+	nil,                           // 39: hastate.v1.Session.PointersEntry
+	nil,                           // 40: hastate.v1.Session.LabelsEntry
+	nil,                           // 41: hastate.v1.AppendRequest.LabelsEntry
+	nil,                           // 42: hastate.v1.FindRequest.LabelsEntry
+	nil,                           // 43: hastate.v1.CountRequest.LabelsEntry
+	(*RequestId)(nil),             // 44: hastate.v1.RequestId
+	(*ReplyHeader)(nil),           // 45: hastate.v1.ReplyHeader
+	(ReadLevel)(0),                // 46: hastate.v1.ReadLevel
+	(*Staleness)(nil),             // 47: hastate.v1.Staleness
 }
 var file_hastate_v1_session_proto_depIdxs = []int32{
-	33, // 0: hastate.v1.Session.pointers:type_name -> hastate.v1.Session.PointersEntry
-	34, // 1: hastate.v1.Session.labels:type_name -> hastate.v1.Session.LabelsEntry
-	35, // 2: hastate.v1.PutRequest.request:type_name -> hastate.v1.RequestId
+	39, // 0: hastate.v1.Session.pointers:type_name -> hastate.v1.Session.PointersEntry
+	40, // 1: hastate.v1.Session.labels:type_name -> hastate.v1.Session.LabelsEntry
+	44, // 2: hastate.v1.PutRequest.request:type_name -> hastate.v1.RequestId
 	0,  // 3: hastate.v1.PutRequest.session:type_name -> hastate.v1.Session
-	36, // 4: hastate.v1.PutResponse.header:type_name -> hastate.v1.ReplyHeader
-	35, // 5: hastate.v1.AppendRequest.request:type_name -> hastate.v1.RequestId
-	36, // 6: hastate.v1.AppendResponse.header:type_name -> hastate.v1.ReplyHeader
-	37, // 7: hastate.v1.GetRequest.level:type_name -> hastate.v1.ReadLevel
-	36, // 8: hastate.v1.GetResponse.header:type_name -> hastate.v1.ReplyHeader
-	0,  // 9: hastate.v1.GetResponse.session:type_name -> hastate.v1.Session
-	38, // 10: hastate.v1.GetResponse.staleness:type_name -> hastate.v1.Staleness
-	37, // 11: hastate.v1.ListRequest.level:type_name -> hastate.v1.ReadLevel
-	36, // 12: hastate.v1.ListResponse.header:type_name -> hastate.v1.ReplyHeader
-	0,  // 13: hastate.v1.ListResponse.sessions:type_name -> hastate.v1.Session
-	35, // 14: hastate.v1.DeleteRequest.request:type_name -> hastate.v1.RequestId
-	36, // 15: hastate.v1.DeleteResponse.header:type_name -> hastate.v1.ReplyHeader
-	35, // 16: hastate.v1.TouchRequest.request:type_name -> hastate.v1.RequestId
-	36, // 17: hastate.v1.TouchResponse.header:type_name -> hastate.v1.ReplyHeader
-	1,  // 18: hastate.v1.SessionOp.put:type_name -> hastate.v1.PutRequest
-	3,  // 19: hastate.v1.SessionOp.append:type_name -> hastate.v1.AppendRequest
-	9,  // 20: hastate.v1.SessionOp.delete:type_name -> hastate.v1.DeleteRequest
-	11, // 21: hastate.v1.SessionOp.touch:type_name -> hastate.v1.TouchRequest
-	35, // 22: hastate.v1.BatchRequest.request:type_name -> hastate.v1.RequestId
-	13, // 23: hastate.v1.BatchRequest.ops:type_name -> hastate.v1.SessionOp
-	36, // 24: hastate.v1.BatchResponse.header:type_name -> hastate.v1.ReplyHeader
-	14, // 25: hastate.v1.BatchResponse.results:type_name -> hastate.v1.SessionOpResult
-	0,  // 26: hastate.v1.SessionEvent.session:type_name -> hastate.v1.Session
-	36, // 27: hastate.v1.WatchSessionsResponse.header:type_name -> hastate.v1.ReplyHeader
-	18, // 28: hastate.v1.WatchSessionsResponse.events:type_name -> hastate.v1.SessionEvent
-	17, // 29: hastate.v1.SharedWatchBegin.watch:type_name -> hastate.v1.WatchSessionsRequest
-	20, // 30: hastate.v1.SharedWatchRequest.begin:type_name -> hastate.v1.SharedWatchBegin
-	21, // 31: hastate.v1.SharedWatchRequest.more:type_name -> hastate.v1.SharedWatchMore
-	18, // 32: hastate.v1.SharedWatchNotice.event:type_name -> hastate.v1.SessionEvent
-	36, // 33: hastate.v1.SharedWatchResponse.header:type_name -> hastate.v1.ReplyHeader
-	23, // 34: hastate.v1.SharedWatchResponse.notices:type_name -> hastate.v1.SharedWatchNotice
-	36, // 35: hastate.v1.OpenClientResponse.header:type_name -> hastate.v1.ReplyHeader
-	36, // 36: hastate.v1.CloseClientResponse.header:type_name -> hastate.v1.ReplyHeader
-	35, // 37: hastate.v1.PipelineItem.request:type_name -> hastate.v1.RequestId
-	13, // 38: hastate.v1.PipelineItem.ops:type_name -> hastate.v1.SessionOp
-	5,  // 39: hastate.v1.PipelineItem.get:type_name -> hastate.v1.GetRequest
-	29, // 40: hastate.v1.PipelineRequest.items:type_name -> hastate.v1.PipelineItem
-	14, // 41: hastate.v1.PipelineResult.results:type_name -> hastate.v1.SessionOpResult
-	6,  // 42: hastate.v1.PipelineResult.get:type_name -> hastate.v1.GetResponse
-	36, // 43: hastate.v1.PipelineResponse.header:type_name -> hastate.v1.ReplyHeader
-	31, // 44: hastate.v1.PipelineResponse.results:type_name -> hastate.v1.PipelineResult
-	25, // 45: hastate.v1.SessionService.OpenClient:input_type -> hastate.v1.OpenClientRequest
-	27, // 46: hastate.v1.SessionService.CloseClient:input_type -> hastate.v1.CloseClientRequest
-	1,  // 47: hastate.v1.SessionService.Put:input_type -> hastate.v1.PutRequest
-	3,  // 48: hastate.v1.SessionService.Append:input_type -> hastate.v1.AppendRequest
-	5,  // 49: hastate.v1.SessionService.Get:input_type -> hastate.v1.GetRequest
-	7,  // 50: hastate.v1.SessionService.List:input_type -> hastate.v1.ListRequest
-	9,  // 51: hastate.v1.SessionService.Delete:input_type -> hastate.v1.DeleteRequest
-	11, // 52: hastate.v1.SessionService.Touch:input_type -> hastate.v1.TouchRequest
-	15, // 53: hastate.v1.SessionService.Batch:input_type -> hastate.v1.BatchRequest
-	17, // 54: hastate.v1.SessionService.WatchSessions:input_type -> hastate.v1.WatchSessionsRequest
-	22, // 55: hastate.v1.SessionService.SharedWatch:input_type -> hastate.v1.SharedWatchRequest
-	30, // 56: hastate.v1.SessionService.Pipeline:input_type -> hastate.v1.PipelineRequest
-	26, // 57: hastate.v1.SessionService.OpenClient:output_type -> hastate.v1.OpenClientResponse
-	28, // 58: hastate.v1.SessionService.CloseClient:output_type -> hastate.v1.CloseClientResponse
-	2,  // 59: hastate.v1.SessionService.Put:output_type -> hastate.v1.PutResponse
-	4,  // 60: hastate.v1.SessionService.Append:output_type -> hastate.v1.AppendResponse
-	6,  // 61: hastate.v1.SessionService.Get:output_type -> hastate.v1.GetResponse
-	8,  // 62: hastate.v1.SessionService.List:output_type -> hastate.v1.ListResponse
-	10, // 63: hastate.v1.SessionService.Delete:output_type -> hastate.v1.DeleteResponse
-	12, // 64: hastate.v1.SessionService.Touch:output_type -> hastate.v1.TouchResponse
-	16, // 65: hastate.v1.SessionService.Batch:output_type -> hastate.v1.BatchResponse
-	19, // 66: hastate.v1.SessionService.WatchSessions:output_type -> hastate.v1.WatchSessionsResponse
-	24, // 67: hastate.v1.SessionService.SharedWatch:output_type -> hastate.v1.SharedWatchResponse
-	32, // 68: hastate.v1.SessionService.Pipeline:output_type -> hastate.v1.PipelineResponse
-	57, // [57:69] is the sub-list for method output_type
-	45, // [45:57] is the sub-list for method input_type
-	45, // [45:45] is the sub-list for extension type_name
-	45, // [45:45] is the sub-list for extension extendee
-	0,  // [0:45] is the sub-list for field type_name
+	45, // 4: hastate.v1.PutResponse.header:type_name -> hastate.v1.ReplyHeader
+	44, // 5: hastate.v1.AppendRequest.request:type_name -> hastate.v1.RequestId
+	41, // 6: hastate.v1.AppendRequest.labels:type_name -> hastate.v1.AppendRequest.LabelsEntry
+	45, // 7: hastate.v1.AppendResponse.header:type_name -> hastate.v1.ReplyHeader
+	46, // 8: hastate.v1.GetRequest.level:type_name -> hastate.v1.ReadLevel
+	45, // 9: hastate.v1.GetResponse.header:type_name -> hastate.v1.ReplyHeader
+	0,  // 10: hastate.v1.GetResponse.session:type_name -> hastate.v1.Session
+	47, // 11: hastate.v1.GetResponse.staleness:type_name -> hastate.v1.Staleness
+	46, // 12: hastate.v1.ListRequest.level:type_name -> hastate.v1.ReadLevel
+	45, // 13: hastate.v1.ListResponse.header:type_name -> hastate.v1.ReplyHeader
+	0,  // 14: hastate.v1.ListResponse.sessions:type_name -> hastate.v1.Session
+	46, // 15: hastate.v1.FindRequest.level:type_name -> hastate.v1.ReadLevel
+	42, // 16: hastate.v1.FindRequest.labels:type_name -> hastate.v1.FindRequest.LabelsEntry
+	45, // 17: hastate.v1.FindResponse.header:type_name -> hastate.v1.ReplyHeader
+	0,  // 18: hastate.v1.FindResponse.sessions:type_name -> hastate.v1.Session
+	43, // 19: hastate.v1.CountRequest.labels:type_name -> hastate.v1.CountRequest.LabelsEntry
+	46, // 20: hastate.v1.CountRequest.level:type_name -> hastate.v1.ReadLevel
+	45, // 21: hastate.v1.CountResponse.header:type_name -> hastate.v1.ReplyHeader
+	45, // 22: hastate.v1.DeletePrefixResponse.header:type_name -> hastate.v1.ReplyHeader
+	44, // 23: hastate.v1.DeleteRequest.request:type_name -> hastate.v1.RequestId
+	45, // 24: hastate.v1.DeleteResponse.header:type_name -> hastate.v1.ReplyHeader
+	44, // 25: hastate.v1.TouchRequest.request:type_name -> hastate.v1.RequestId
+	45, // 26: hastate.v1.TouchResponse.header:type_name -> hastate.v1.ReplyHeader
+	1,  // 27: hastate.v1.SessionOp.put:type_name -> hastate.v1.PutRequest
+	3,  // 28: hastate.v1.SessionOp.append:type_name -> hastate.v1.AppendRequest
+	15, // 29: hastate.v1.SessionOp.delete:type_name -> hastate.v1.DeleteRequest
+	17, // 30: hastate.v1.SessionOp.touch:type_name -> hastate.v1.TouchRequest
+	44, // 31: hastate.v1.BatchRequest.request:type_name -> hastate.v1.RequestId
+	19, // 32: hastate.v1.BatchRequest.ops:type_name -> hastate.v1.SessionOp
+	45, // 33: hastate.v1.BatchResponse.header:type_name -> hastate.v1.ReplyHeader
+	20, // 34: hastate.v1.BatchResponse.results:type_name -> hastate.v1.SessionOpResult
+	0,  // 35: hastate.v1.SessionEvent.session:type_name -> hastate.v1.Session
+	45, // 36: hastate.v1.WatchSessionsResponse.header:type_name -> hastate.v1.ReplyHeader
+	24, // 37: hastate.v1.WatchSessionsResponse.events:type_name -> hastate.v1.SessionEvent
+	23, // 38: hastate.v1.SharedWatchBegin.watch:type_name -> hastate.v1.WatchSessionsRequest
+	26, // 39: hastate.v1.SharedWatchRequest.begin:type_name -> hastate.v1.SharedWatchBegin
+	27, // 40: hastate.v1.SharedWatchRequest.more:type_name -> hastate.v1.SharedWatchMore
+	24, // 41: hastate.v1.SharedWatchNotice.event:type_name -> hastate.v1.SessionEvent
+	45, // 42: hastate.v1.SharedWatchResponse.header:type_name -> hastate.v1.ReplyHeader
+	29, // 43: hastate.v1.SharedWatchResponse.notices:type_name -> hastate.v1.SharedWatchNotice
+	45, // 44: hastate.v1.OpenClientResponse.header:type_name -> hastate.v1.ReplyHeader
+	45, // 45: hastate.v1.CloseClientResponse.header:type_name -> hastate.v1.ReplyHeader
+	44, // 46: hastate.v1.PipelineItem.request:type_name -> hastate.v1.RequestId
+	19, // 47: hastate.v1.PipelineItem.ops:type_name -> hastate.v1.SessionOp
+	5,  // 48: hastate.v1.PipelineItem.get:type_name -> hastate.v1.GetRequest
+	35, // 49: hastate.v1.PipelineRequest.items:type_name -> hastate.v1.PipelineItem
+	20, // 50: hastate.v1.PipelineResult.results:type_name -> hastate.v1.SessionOpResult
+	6,  // 51: hastate.v1.PipelineResult.get:type_name -> hastate.v1.GetResponse
+	45, // 52: hastate.v1.PipelineResponse.header:type_name -> hastate.v1.ReplyHeader
+	37, // 53: hastate.v1.PipelineResponse.results:type_name -> hastate.v1.PipelineResult
+	31, // 54: hastate.v1.SessionService.OpenClient:input_type -> hastate.v1.OpenClientRequest
+	33, // 55: hastate.v1.SessionService.CloseClient:input_type -> hastate.v1.CloseClientRequest
+	1,  // 56: hastate.v1.SessionService.Put:input_type -> hastate.v1.PutRequest
+	3,  // 57: hastate.v1.SessionService.Append:input_type -> hastate.v1.AppendRequest
+	5,  // 58: hastate.v1.SessionService.Get:input_type -> hastate.v1.GetRequest
+	7,  // 59: hastate.v1.SessionService.List:input_type -> hastate.v1.ListRequest
+	9,  // 60: hastate.v1.SessionService.Find:input_type -> hastate.v1.FindRequest
+	11, // 61: hastate.v1.SessionService.Count:input_type -> hastate.v1.CountRequest
+	15, // 62: hastate.v1.SessionService.Delete:input_type -> hastate.v1.DeleteRequest
+	13, // 63: hastate.v1.SessionService.DeletePrefix:input_type -> hastate.v1.DeletePrefixRequest
+	17, // 64: hastate.v1.SessionService.Touch:input_type -> hastate.v1.TouchRequest
+	21, // 65: hastate.v1.SessionService.Batch:input_type -> hastate.v1.BatchRequest
+	23, // 66: hastate.v1.SessionService.WatchSessions:input_type -> hastate.v1.WatchSessionsRequest
+	28, // 67: hastate.v1.SessionService.SharedWatch:input_type -> hastate.v1.SharedWatchRequest
+	36, // 68: hastate.v1.SessionService.Pipeline:input_type -> hastate.v1.PipelineRequest
+	32, // 69: hastate.v1.SessionService.OpenClient:output_type -> hastate.v1.OpenClientResponse
+	34, // 70: hastate.v1.SessionService.CloseClient:output_type -> hastate.v1.CloseClientResponse
+	2,  // 71: hastate.v1.SessionService.Put:output_type -> hastate.v1.PutResponse
+	4,  // 72: hastate.v1.SessionService.Append:output_type -> hastate.v1.AppendResponse
+	6,  // 73: hastate.v1.SessionService.Get:output_type -> hastate.v1.GetResponse
+	8,  // 74: hastate.v1.SessionService.List:output_type -> hastate.v1.ListResponse
+	10, // 75: hastate.v1.SessionService.Find:output_type -> hastate.v1.FindResponse
+	12, // 76: hastate.v1.SessionService.Count:output_type -> hastate.v1.CountResponse
+	16, // 77: hastate.v1.SessionService.Delete:output_type -> hastate.v1.DeleteResponse
+	14, // 78: hastate.v1.SessionService.DeletePrefix:output_type -> hastate.v1.DeletePrefixResponse
+	18, // 79: hastate.v1.SessionService.Touch:output_type -> hastate.v1.TouchResponse
+	22, // 80: hastate.v1.SessionService.Batch:output_type -> hastate.v1.BatchResponse
+	25, // 81: hastate.v1.SessionService.WatchSessions:output_type -> hastate.v1.WatchSessionsResponse
+	30, // 82: hastate.v1.SessionService.SharedWatch:output_type -> hastate.v1.SharedWatchResponse
+	38, // 83: hastate.v1.SessionService.Pipeline:output_type -> hastate.v1.PipelineResponse
+	69, // [69:84] is the sub-list for method output_type
+	54, // [54:69] is the sub-list for method input_type
+	54, // [54:54] is the sub-list for extension type_name
+	54, // [54:54] is the sub-list for extension extendee
+	0,  // [0:54] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_session_proto_init() }
@@ -2689,7 +3289,7 @@ func file_hastate_v1_session_proto_init() {
 		return
 	}
 	file_hastate_v1_common_proto_init()
-	file_hastate_v1_session_proto_msgTypes[13].OneofWrappers = []any{
+	file_hastate_v1_session_proto_msgTypes[19].OneofWrappers = []any{
 		(*SessionOp_Put)(nil),
 		(*SessionOp_Append)(nil),
 		(*SessionOp_Delete)(nil),
@@ -2701,7 +3301,7 @@ func file_hastate_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_session_proto_rawDesc), len(file_hastate_v1_session_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   35,
+			NumMessages:   44,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

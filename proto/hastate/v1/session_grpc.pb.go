@@ -27,7 +27,10 @@ const (
 	SessionService_Append_FullMethodName        = "/hastate.v1.SessionService/Append"
 	SessionService_Get_FullMethodName           = "/hastate.v1.SessionService/Get"
 	SessionService_List_FullMethodName          = "/hastate.v1.SessionService/List"
+	SessionService_Find_FullMethodName          = "/hastate.v1.SessionService/Find"
+	SessionService_Count_FullMethodName         = "/hastate.v1.SessionService/Count"
 	SessionService_Delete_FullMethodName        = "/hastate.v1.SessionService/Delete"
+	SessionService_DeletePrefix_FullMethodName  = "/hastate.v1.SessionService/DeletePrefix"
 	SessionService_Touch_FullMethodName         = "/hastate.v1.SessionService/Touch"
 	SessionService_Batch_FullMethodName         = "/hastate.v1.SessionService/Batch"
 	SessionService_WatchSessions_FullMethodName = "/hastate.v1.SessionService/WatchSessions"
@@ -60,8 +63,15 @@ type SessionServiceClient interface {
 	Get(ctx context.Context, in *GetRequest, opts ...grpc.CallOption) (*GetResponse, error)
 	// List reads sessions in order of id, a page at a time.
 	List(ctx context.Context, in *ListRequest, opts ...grpc.CallOption) (*ListResponse, error)
+	// Find is List for the sessions that have certain labels.
+	Find(ctx context.Context, in *FindRequest, opts ...grpc.CallOption) (*FindResponse, error)
+	// Count returns the number and the size of sessions, without sending them.
+	Count(ctx context.Context, in *CountRequest, opts ...grpc.CallOption) (*CountResponse, error)
 	// Delete removes a session; deleting one that is not there succeeds.
 	Delete(ctx context.Context, in *DeleteRequest, opts ...grpc.CallOption) (*DeleteResponse, error)
+	// DeletePrefix removes the sessions whose ids begin with a prefix, in order of id.
+	// It is not atomic: after an error some may be gone, and it can be repeated.
+	DeletePrefix(ctx context.Context, in *DeletePrefixRequest, opts ...grpc.CallOption) (*DeletePrefixResponse, error)
 	// Touch restarts a session's time to live.
 	Touch(ctx context.Context, in *TouchRequest, opts ...grpc.CallOption) (*TouchResponse, error)
 	// Batch does several operations of one group atomically: all or none.
@@ -146,10 +156,40 @@ func (c *sessionServiceClient) List(ctx context.Context, in *ListRequest, opts .
 	return out, nil
 }
 
+func (c *sessionServiceClient) Find(ctx context.Context, in *FindRequest, opts ...grpc.CallOption) (*FindResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FindResponse)
+	err := c.cc.Invoke(ctx, SessionService_Find_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *sessionServiceClient) Count(ctx context.Context, in *CountRequest, opts ...grpc.CallOption) (*CountResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CountResponse)
+	err := c.cc.Invoke(ctx, SessionService_Count_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *sessionServiceClient) Delete(ctx context.Context, in *DeleteRequest, opts ...grpc.CallOption) (*DeleteResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DeleteResponse)
 	err := c.cc.Invoke(ctx, SessionService_Delete_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *sessionServiceClient) DeletePrefix(ctx context.Context, in *DeletePrefixRequest, opts ...grpc.CallOption) (*DeletePrefixResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DeletePrefixResponse)
+	err := c.cc.Invoke(ctx, SessionService_DeletePrefix_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -246,8 +286,15 @@ type SessionServiceServer interface {
 	Get(context.Context, *GetRequest) (*GetResponse, error)
 	// List reads sessions in order of id, a page at a time.
 	List(context.Context, *ListRequest) (*ListResponse, error)
+	// Find is List for the sessions that have certain labels.
+	Find(context.Context, *FindRequest) (*FindResponse, error)
+	// Count returns the number and the size of sessions, without sending them.
+	Count(context.Context, *CountRequest) (*CountResponse, error)
 	// Delete removes a session; deleting one that is not there succeeds.
 	Delete(context.Context, *DeleteRequest) (*DeleteResponse, error)
+	// DeletePrefix removes the sessions whose ids begin with a prefix, in order of id.
+	// It is not atomic: after an error some may be gone, and it can be repeated.
+	DeletePrefix(context.Context, *DeletePrefixRequest) (*DeletePrefixResponse, error)
 	// Touch restarts a session's time to live.
 	Touch(context.Context, *TouchRequest) (*TouchResponse, error)
 	// Batch does several operations of one group atomically: all or none.
@@ -290,8 +337,17 @@ func (UnimplementedSessionServiceServer) Get(context.Context, *GetRequest) (*Get
 func (UnimplementedSessionServiceServer) List(context.Context, *ListRequest) (*ListResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method List not implemented")
 }
+func (UnimplementedSessionServiceServer) Find(context.Context, *FindRequest) (*FindResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Find not implemented")
+}
+func (UnimplementedSessionServiceServer) Count(context.Context, *CountRequest) (*CountResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Count not implemented")
+}
 func (UnimplementedSessionServiceServer) Delete(context.Context, *DeleteRequest) (*DeleteResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Delete not implemented")
+}
+func (UnimplementedSessionServiceServer) DeletePrefix(context.Context, *DeletePrefixRequest) (*DeletePrefixResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DeletePrefix not implemented")
 }
 func (UnimplementedSessionServiceServer) Touch(context.Context, *TouchRequest) (*TouchResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Touch not implemented")
@@ -437,6 +493,42 @@ func _SessionService_List_Handler(srv interface{}, ctx context.Context, dec func
 	return interceptor(ctx, in, info, handler)
 }
 
+func _SessionService_Find_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FindRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SessionServiceServer).Find(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: SessionService_Find_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SessionServiceServer).Find(ctx, req.(*FindRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _SessionService_Count_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CountRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SessionServiceServer).Count(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: SessionService_Count_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SessionServiceServer).Count(ctx, req.(*CountRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _SessionService_Delete_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DeleteRequest)
 	if err := dec(in); err != nil {
@@ -451,6 +543,24 @@ func _SessionService_Delete_Handler(srv interface{}, ctx context.Context, dec fu
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(SessionServiceServer).Delete(ctx, req.(*DeleteRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _SessionService_DeletePrefix_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DeletePrefixRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SessionServiceServer).DeletePrefix(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: SessionService_DeletePrefix_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SessionServiceServer).DeletePrefix(ctx, req.(*DeletePrefixRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -548,8 +658,20 @@ var SessionService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _SessionService_List_Handler,
 		},
 		{
+			MethodName: "Find",
+			Handler:    _SessionService_Find_Handler,
+		},
+		{
+			MethodName: "Count",
+			Handler:    _SessionService_Count_Handler,
+		},
+		{
 			MethodName: "Delete",
 			Handler:    _SessionService_Delete_Handler,
+		},
+		{
+			MethodName: "DeletePrefix",
+			Handler:    _SessionService_DeletePrefix_Handler,
 		},
 		{
 			MethodName: "Touch",

@@ -66,7 +66,7 @@ TRANSITION_OUTCOME_FAILED: TransitionOutcome
 TRANSITION_OUTCOME_CANCELLED: TransitionOutcome
 
 class GroupPolicy(_message.Message):
-    __slots__ = ("ttl_ms", "max_failovers", "calm_ms", "max_lag", "drain_ms", "promote_timeout_ms", "preferred_zone", "session_value_bytes", "off_site_failover")
+    __slots__ = ("ttl_ms", "max_failovers", "calm_ms", "max_lag", "drain_ms", "promote_timeout_ms", "preferred_zone", "session_value_bytes", "off_site_failover", "session_quota_bytes")
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     MAX_FAILOVERS_FIELD_NUMBER: _ClassVar[int]
     CALM_MS_FIELD_NUMBER: _ClassVar[int]
@@ -76,6 +76,7 @@ class GroupPolicy(_message.Message):
     PREFERRED_ZONE_FIELD_NUMBER: _ClassVar[int]
     SESSION_VALUE_BYTES_FIELD_NUMBER: _ClassVar[int]
     OFF_SITE_FAILOVER_FIELD_NUMBER: _ClassVar[int]
+    SESSION_QUOTA_BYTES_FIELD_NUMBER: _ClassVar[int]
     ttl_ms: int
     max_failovers: int
     calm_ms: int
@@ -85,7 +86,8 @@ class GroupPolicy(_message.Message):
     preferred_zone: str
     session_value_bytes: int
     off_site_failover: bool
-    def __init__(self, ttl_ms: _Optional[int] = ..., max_failovers: _Optional[int] = ..., calm_ms: _Optional[int] = ..., max_lag: _Optional[int] = ..., drain_ms: _Optional[int] = ..., promote_timeout_ms: _Optional[int] = ..., preferred_zone: _Optional[str] = ..., session_value_bytes: _Optional[int] = ..., off_site_failover: _Optional[bool] = ...) -> None: ...
+    session_quota_bytes: int
+    def __init__(self, ttl_ms: _Optional[int] = ..., max_failovers: _Optional[int] = ..., calm_ms: _Optional[int] = ..., max_lag: _Optional[int] = ..., drain_ms: _Optional[int] = ..., promote_timeout_ms: _Optional[int] = ..., preferred_zone: _Optional[str] = ..., session_value_bytes: _Optional[int] = ..., off_site_failover: _Optional[bool] = ..., session_quota_bytes: _Optional[int] = ...) -> None: ...
 
 class Group(_message.Message):
     __slots__ = ("name", "phase", "holder", "epoch", "ttl_ms", "last_renew", "revoked", "paused", "pause_reason", "held", "failovers_since_calm", "policy", "desired_model", "nomination", "last_holder", "release_reason", "revision", "transitions", "released_unix_ms", "release_detect_ms")
@@ -351,18 +353,30 @@ class ListGroupsRequest(_message.Message):
     def __init__(self, level: _Optional[_Union[_common_pb2.ReadLevel, str]] = ...) -> None: ...
 
 class ListGroupsResponse(_message.Message):
-    __slots__ = ("header", "groups", "instances", "primaries", "drains")
+    __slots__ = ("header", "groups", "instances", "primaries", "drains", "session_usage")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]
     INSTANCES_FIELD_NUMBER: _ClassVar[int]
     PRIMARIES_FIELD_NUMBER: _ClassVar[int]
     DRAINS_FIELD_NUMBER: _ClassVar[int]
+    SESSION_USAGE_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.ReplyHeader
     groups: _containers.RepeatedCompositeFieldContainer[Group]
     instances: _containers.RepeatedCompositeFieldContainer[Instance]
     primaries: _containers.RepeatedCompositeFieldContainer[Primary]
     drains: _containers.RepeatedCompositeFieldContainer[Drain]
-    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., groups: _Optional[_Iterable[_Union[Group, _Mapping]]] = ..., instances: _Optional[_Iterable[_Union[Instance, _Mapping]]] = ..., primaries: _Optional[_Iterable[_Union[Primary, _Mapping]]] = ..., drains: _Optional[_Iterable[_Union[Drain, _Mapping]]] = ...) -> None: ...
+    session_usage: _containers.RepeatedCompositeFieldContainer[SessionUsage]
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., groups: _Optional[_Iterable[_Union[Group, _Mapping]]] = ..., instances: _Optional[_Iterable[_Union[Instance, _Mapping]]] = ..., primaries: _Optional[_Iterable[_Union[Primary, _Mapping]]] = ..., drains: _Optional[_Iterable[_Union[Drain, _Mapping]]] = ..., session_usage: _Optional[_Iterable[_Union[SessionUsage, _Mapping]]] = ...) -> None: ...
+
+class SessionUsage(_message.Message):
+    __slots__ = ("group", "sessions", "bytes")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    SESSIONS_FIELD_NUMBER: _ClassVar[int]
+    BYTES_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    sessions: int
+    bytes: int
+    def __init__(self, group: _Optional[str] = ..., sessions: _Optional[int] = ..., bytes: _Optional[int] = ...) -> None: ...
 
 class WatchRequest(_message.Message):
     __slots__ = ("groups", "after_revision")

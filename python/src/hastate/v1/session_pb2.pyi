@@ -77,7 +77,14 @@ class PutResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class AppendRequest(_message.Message):
-    __slots__ = ("request", "group", "id", "offset", "data", "epoch", "trim_before", "owner", "ttl_ms")
+    __slots__ = ("request", "group", "id", "offset", "data", "epoch", "trim_before", "owner", "ttl_ms", "labels")
+    class LabelsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     REQUEST_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
@@ -87,6 +94,7 @@ class AppendRequest(_message.Message):
     TRIM_BEFORE_FIELD_NUMBER: _ClassVar[int]
     OWNER_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    LABELS_FIELD_NUMBER: _ClassVar[int]
     request: _common_pb2.RequestId
     group: str
     id: str
@@ -96,7 +104,8 @@ class AppendRequest(_message.Message):
     trim_before: int
     owner: str
     ttl_ms: int
-    def __init__(self, request: _Optional[_Union[_common_pb2.RequestId, _Mapping]] = ..., group: _Optional[str] = ..., id: _Optional[str] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ..., epoch: _Optional[int] = ..., trim_before: _Optional[int] = ..., owner: _Optional[str] = ..., ttl_ms: _Optional[int] = ...) -> None: ...
+    labels: _containers.ScalarMap[str, str]
+    def __init__(self, request: _Optional[_Union[_common_pb2.RequestId, _Mapping]] = ..., group: _Optional[str] = ..., id: _Optional[str] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ..., epoch: _Optional[int] = ..., trim_before: _Optional[int] = ..., owner: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., labels: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class AppendResponse(_message.Message):
     __slots__ = ("header", "revision", "end_offset")
@@ -109,14 +118,16 @@ class AppendResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., revision: _Optional[int] = ..., end_offset: _Optional[int] = ...) -> None: ...
 
 class GetRequest(_message.Message):
-    __slots__ = ("group", "id", "level")
+    __slots__ = ("group", "id", "level", "offset")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
     group: str
     id: str
     level: _common_pb2.ReadLevel
-    def __init__(self, group: _Optional[str] = ..., id: _Optional[str] = ..., level: _Optional[_Union[_common_pb2.ReadLevel, str]] = ...) -> None: ...
+    offset: int
+    def __init__(self, group: _Optional[str] = ..., id: _Optional[str] = ..., level: _Optional[_Union[_common_pb2.ReadLevel, str]] = ..., offset: _Optional[int] = ...) -> None: ...
 
 class GetResponse(_message.Message):
     __slots__ = ("header", "session", "staleness")
@@ -153,6 +164,100 @@ class ListResponse(_message.Message):
     sessions: _containers.RepeatedCompositeFieldContainer[Session]
     next_page_token: str
     def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., sessions: _Optional[_Iterable[_Union[Session, _Mapping]]] = ..., next_page_token: _Optional[str] = ...) -> None: ...
+
+class FindRequest(_message.Message):
+    __slots__ = ("group", "prefix", "page_size", "page_token", "keys_only", "level", "labels")
+    class LabelsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    LABELS_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    prefix: str
+    page_size: int
+    page_token: str
+    keys_only: bool
+    level: _common_pb2.ReadLevel
+    labels: _containers.ScalarMap[str, str]
+    def __init__(self, group: _Optional[str] = ..., prefix: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., keys_only: _Optional[bool] = ..., level: _Optional[_Union[_common_pb2.ReadLevel, str]] = ..., labels: _Optional[_Mapping[str, str]] = ...) -> None: ...
+
+class FindResponse(_message.Message):
+    __slots__ = ("header", "sessions", "next_page_token")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    SESSIONS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.ReplyHeader
+    sessions: _containers.RepeatedCompositeFieldContainer[Session]
+    next_page_token: str
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., sessions: _Optional[_Iterable[_Union[Session, _Mapping]]] = ..., next_page_token: _Optional[str] = ...) -> None: ...
+
+class CountRequest(_message.Message):
+    __slots__ = ("group", "prefix", "labels", "level", "paged", "page_token")
+    class LabelsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    LABELS_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    PAGED_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    prefix: str
+    labels: _containers.ScalarMap[str, str]
+    level: _common_pb2.ReadLevel
+    paged: bool
+    page_token: str
+    def __init__(self, group: _Optional[str] = ..., prefix: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., level: _Optional[_Union[_common_pb2.ReadLevel, str]] = ..., paged: _Optional[bool] = ..., page_token: _Optional[str] = ...) -> None: ...
+
+class CountResponse(_message.Message):
+    __slots__ = ("header", "sessions", "bytes", "next_page_token")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    SESSIONS_FIELD_NUMBER: _ClassVar[int]
+    BYTES_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.ReplyHeader
+    sessions: int
+    bytes: int
+    next_page_token: str
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., sessions: _Optional[int] = ..., bytes: _Optional[int] = ..., next_page_token: _Optional[str] = ...) -> None: ...
+
+class DeletePrefixRequest(_message.Message):
+    __slots__ = ("group", "prefix", "epoch", "paged", "page_token")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    PAGED_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    prefix: str
+    epoch: int
+    paged: bool
+    page_token: str
+    def __init__(self, group: _Optional[str] = ..., prefix: _Optional[str] = ..., epoch: _Optional[int] = ..., paged: _Optional[bool] = ..., page_token: _Optional[str] = ...) -> None: ...
+
+class DeletePrefixResponse(_message.Message):
+    __slots__ = ("header", "deleted", "next_page_token")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    DELETED_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.ReplyHeader
+    deleted: int
+    next_page_token: str
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., deleted: _Optional[int] = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
 class DeleteRequest(_message.Message):
     __slots__ = ("request", "group", "id", "if_revision", "epoch")
@@ -239,26 +344,34 @@ class BatchResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., results: _Optional[_Iterable[_Union[SessionOpResult, _Mapping]]] = ...) -> None: ...
 
 class WatchSessionsRequest(_message.Message):
-    __slots__ = ("group", "prefix", "after_revision")
+    __slots__ = ("group", "prefix", "after_revision", "keys_only", "appends")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     AFTER_REVISION_FIELD_NUMBER: _ClassVar[int]
+    KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
+    APPENDS_FIELD_NUMBER: _ClassVar[int]
     group: str
     prefix: str
     after_revision: int
-    def __init__(self, group: _Optional[str] = ..., prefix: _Optional[str] = ..., after_revision: _Optional[int] = ...) -> None: ...
+    keys_only: bool
+    appends: bool
+    def __init__(self, group: _Optional[str] = ..., prefix: _Optional[str] = ..., after_revision: _Optional[int] = ..., keys_only: _Optional[bool] = ..., appends: _Optional[bool] = ...) -> None: ...
 
 class SessionEvent(_message.Message):
-    __slots__ = ("revision", "session", "deleted", "expired")
+    __slots__ = ("revision", "session", "deleted", "expired", "appended", "trim_before")
     REVISION_FIELD_NUMBER: _ClassVar[int]
     SESSION_FIELD_NUMBER: _ClassVar[int]
     DELETED_FIELD_NUMBER: _ClassVar[int]
     EXPIRED_FIELD_NUMBER: _ClassVar[int]
+    APPENDED_FIELD_NUMBER: _ClassVar[int]
+    TRIM_BEFORE_FIELD_NUMBER: _ClassVar[int]
     revision: int
     session: Session
     deleted: bool
     expired: bool
-    def __init__(self, revision: _Optional[int] = ..., session: _Optional[_Union[Session, _Mapping]] = ..., deleted: _Optional[bool] = ..., expired: _Optional[bool] = ...) -> None: ...
+    appended: bool
+    trim_before: int
+    def __init__(self, revision: _Optional[int] = ..., session: _Optional[_Union[Session, _Mapping]] = ..., deleted: _Optional[bool] = ..., expired: _Optional[bool] = ..., appended: _Optional[bool] = ..., trim_before: _Optional[int] = ...) -> None: ...
 
 class WatchSessionsResponse(_message.Message):
     __slots__ = ("header", "events", "revision")
