@@ -138,6 +138,8 @@ var methods = []Method{
 
 	read(pb.SessionService_Get_FullMethodName, auth.App),
 	read(pb.SessionService_List_FullMethodName, auth.App),
+	read(pb.SessionService_Find_FullMethodName, auth.App),
+	read(pb.SessionService_Count_FullMethodName, auth.App).within(time.Minute),
 	read(pb.SessionService_WatchSessions_FullMethodName, auth.App).mustBeRead(),
 	read(pb.SessionService_SharedWatch_FullMethodName, auth.App).mustBeRead(),
 	sessionWrite(pb.SessionService_OpenClient_FullMethodName),
@@ -145,6 +147,7 @@ var methods = []Method{
 	sessionWrite(pb.SessionService_Put_FullMethodName),
 	sessionWrite(pb.SessionService_Append_FullMethodName),
 	sessionWrite(pb.SessionService_Delete_FullMethodName),
+	sessionWrite(pb.SessionService_DeletePrefix_FullMethodName).within(10 * time.Minute),
 	sessionWrite(pb.SessionService_Touch_FullMethodName),
 	sessionWrite(pb.SessionService_Batch_FullMethodName),
 	sessionWrite(pb.SessionService_Pipeline_FullMethodName).mustBeRead(),
