@@ -5,15 +5,15 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 
+	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/base/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -28,95 +28,109 @@ const (
 
 // purgeResult is what purge prints. Erased and NotErased are empty without --wait.
 type purgeResult struct {
-	Matched   uint64   `json:"matched"`
-	DryRun    bool     `json:"dry_run"`
-	Erased    []string `json:"erased"`
-	NotErased []string `json:"not_erased"`
+	Matched        uint64   `json:"matched"`
+	DryRun         bool     `json:"dry_run"`
+	NothingToErase bool     `json:"nothing_to_erase"`
+	Erased         []string `json:"erased"`
+	NotErased      []string `json:"not_erased"`
 }
 
 func (s *sessionNoun) purgeCmd() *cobra.Command {
 	var req pb.PurgeSessionsRequest
-	var labels []string
+	var flags selectorFlags
 	var wait bool
 	cmd := &cobra.Command{
 		Use:   "purge --label KEY=VALUE",
 		Short: "Delete sessions by label and erase their bytes from all members",
 		Args:  cobra.NoArgs,
-		Long: `Delete the sessions that have all the labels, in all groups unless --group is given. Each
-member then rewrites its files without any deleted session. With --wait, the exit code is 0
-only when all members have finished. Backups are not changed. The default timeout is 10m.`,
-		Example: "  hactl session purge --label user=42 --wait",
+		Long: `Delete the sessions that have all the labels, in all groups unless --group is given. With
+--selector or --selectors-from, delete those that match any of many selectors, in one pass.
+
+Each member then rewrites its files without any deleted session. If no session matches, not
+even a deleted one that still awaits erasure, nothing is rewritten. With --wait, the exit code
+is 0 only when all members have finished. Backups are not changed. The default timeout is 10m.`,
+		Example: "  hactl session purge --label user=42 --wait\n" +
+			"  hactl session purge --selector user=42 --selector user=43,tenant=a\n" +
+			"  hactl session purge --selectors-from users.txt --wait",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			selector, err := parseSelector(labels)
-			if err != nil {
+			selectors, err := s.readSelectors(flags)
+			switch {
+			case err != nil:
 				return err
+			case len(selectors) == 0 && !req.GetEraseDeleted():
+				return usagef("session purge needs --label, --selector, --selectors-from or --erase-deleted")
+			case len(selectors) == 1:
+				req.Selector = selectors[0].GetSelector()
+			default:
+				req.AnyOf = selectors
 			}
 			req.Group = s.group
-			req.Selector = selector
 			return s.purge(cmd, &req, wait)
 		},
 	}
 	f := cmd.Flags()
-	f.StringArrayVar(&labels, "label", nil, "`key=value` that a session must have; repeatable or comma-separated")
+	f.StringArrayVar(&flags.labels, "label", nil,
+		"`key=value` that a session must have; repeatable or comma-separated")
+	f.StringArrayVar(&flags.selectors, "selector", nil,
+		"comma-separated `labels` that a session must have; if repeated, any one selector is enough")
+	f.StringArrayVar(&flags.files, "selectors-from", nil, "`file` with one selector on each line, or - for standard input")
+	f.BoolVar(&req.EraseDeleted, "erase-deleted", false, "erase all deleted sessions, even if nothing matches")
 	f.BoolVar(&req.DryRun, "dry-run", false, "only count the matching sessions")
 	f.BoolVar(&wait, "wait", false, "return when the bytes are in no file of any member")
 	return cmd
 }
 
-// parseSelector reads --label values with the parser of "session put", so that the same text means
-// the same labels. A selector that no session can match would look like a successful erasure.
-func parseSelector(values []string) ([]string, error) {
-	var selector []string
-	seen := map[string]bool{}
-	for _, text := range values {
-		var flags pflag.FlagSet
-		labels := flags.StringToString("label", nil, "")
-		if err := flags.Set("label", text); err != nil {
-			return nil, usageError{err}
-		}
-		for _, key := range slices.Sorted(maps.Keys(*labels)) {
-			// The parser keeps only the last value of a key.
-			repeated := strings.Count(","+text, ","+key+"=") > 1
-			if seen[key] || repeated {
-				return nil, usagef("--label names the key %q twice, but a session must have all the labels: "+
-					"run one purge for each value",
-					key)
-			}
-			seen[key] = true
-			selector = append(selector, key+"="+(*labels)[key])
-		}
-	}
-	if len(selector) == 0 {
-		return nil, usagef("session purge needs --label")
-	}
-	return selector, nil
-}
-
 func (s *sessionNoun) purge(cmd *cobra.Command, req *pb.PurgeSessionsRequest, wait bool) error {
 	resp, err := call(s.app, cmd, client.Once, purgeTimeout,
 		unary(pb.NewErasureServiceClient, pb.ErasureServiceClient.PurgeSessions, req))
+	if errors.Is(err, hastate.ErrInvalid) && len(req.GetSelector()) == 0 {
+		return adviceError{
+			fmt.Errorf("purge sessions: %w", err),
+			"nothing was deleted. A node older than 0.8.0 takes exactly one selector: name a newer one in --endpoints",
+		}
+	}
 	if err != nil {
 		return fmt.Errorf("purge sessions: %w", err)
 	}
+	s.noteUnmatched(req.GetAnyOf(), resp.GetMatchedBySelector())
+
 	result := purgeResult{
-		Matched:   resp.GetMatched(),
-		DryRun:    req.GetDryRun(),
-		Erased:    []string{},
-		NotErased: []string{},
+		Matched:        resp.GetMatched(),
+		DryRun:         req.GetDryRun(),
+		NothingToErase: resp.GetNothingToErase(),
+		Erased:         []string{},
+		NotErased:      []string{},
 	}
-	if wait && !result.DryRun {
+	// Even with nothing to erase, a member may not have finished the purge before.
+	waits := wait && resp.GetIndex() > 0
+	if waits {
 		err = s.awaitErasure(cmd, resp.GetIndex(), &result)
 	}
 	return cmp.Or(s.printValue(result, func(t table) {
 		switch {
 		case result.DryRun:
 			t.line("%d would be deleted", result.Matched)
-		case !wait:
-			t.line("%d deleted; the members erase their files in the background", result.Matched)
-		default:
+		case waits:
 			t.line("%d deleted; erased on %s", result.Matched, cmp.Or(strings.Join(result.Erased, ", "), "no member"))
+		case result.NothingToErase:
+			t.line("0 deleted; nothing matches, so no file is rewritten")
+		default:
+			t.line("%d deleted; the members erase their files in the background", result.Matched)
 		}
 	}), err)
+}
+
+// noteUnmatched points out selectors that may be mistyped, which the total would hide.
+func (s *sessionNoun) noteUnmatched(selectors []*pb.PurgeSelector, matched []uint64) {
+	var unmatched []string
+	for i, selector := range selectors {
+		if i < len(matched) && matched[i] == 0 {
+			unmatched = append(unmatched, strings.Join(selector.GetSelector(), ","))
+		}
+	}
+	if len(unmatched) > 0 {
+		s.notef("no session matches %d of the %d selectors, such as %q", len(unmatched), len(selectors), unmatched[0])
+	}
 }
 
 // awaitErasure polls until each member has finished or is down.

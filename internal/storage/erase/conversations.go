@@ -70,14 +70,7 @@ func (s Server) finishClear(ctx context.Context, group string, marker *pb.Sessio
 		if page.Next == "" {
 			page.Sessions = append(page.Sessions, marker)
 		}
-		batch := &pb.SessionOps{}
-		for _, session := range page.Sessions {
-			batch.Ops = append(batch.Ops, &pb.SessionOp{
-				Op: &pb.SessionOp_Delete{Delete: &pb.DeleteRequest{Group: group, Id: session.GetId()}},
-			})
-		}
-		_, err = s.commit(ctx, &pb.Command{Op: &pb.Command_Sessions{Sessions: batch}}, group)
-		if err != nil || page.Next == "" {
+		if err := s.deleteAll(ctx, group, page.Sessions); err != nil || page.Next == "" {
 			return err
 		}
 	}

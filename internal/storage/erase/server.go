@@ -19,11 +19,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-const (
-	maxSelectorLabels = 16
-	// memberTimeout is how long a member has to answer before it counts as down.
-	memberTimeout = 2 * time.Second
-)
+// memberTimeout is how long a member has to answer before it counts as down.
+const memberTimeout = 2 * time.Second
 
 // Server is the ErasureService.
 type Server struct {
@@ -38,13 +35,9 @@ type Server struct {
 
 // PurgeSessions deletes the matching sessions and commits the marker that starts the erasure.
 func (s Server) PurgeSessions(ctx context.Context, req *pb.PurgeSessionsRequest) (*pb.PurgeSessionsResponse, error) {
-	malformed := func(label string) bool {
-		key, _, ok := strings.Cut(label, "=")
-		return !ok || key == ""
-	}
-	n := len(req.GetSelector())
-	if n == 0 || n > maxSelectorLabels || slices.ContainsFunc(req.GetSelector(), malformed) {
-		return nil, fmt.Errorf("%w: give 1 to %d labels as key=value", hastate.ErrInvalid, maxSelectorLabels)
+	selectors, err := parseSelectors(req)
+	if err != nil {
+		return nil, err
 	}
 	if err := s.Read(ctx); err != nil {
 		return nil, err
@@ -59,7 +52,7 @@ func (s Server) PurgeSessions(ctx context.Context, req *pb.PurgeSessionsRequest)
 		committed = committed || err == nil
 		return result, err
 	}
-	resp, err := s.purge(ctx, req)
+	resp, err := s.purge(ctx, req, selectors)
 	if err != nil && committed {
 		// The cause alone, such as a lost leader, would tell the caller and the audit trail that
 		// nothing was done.
@@ -70,70 +63,88 @@ func (s Server) PurgeSessions(ctx context.Context, req *pb.PurgeSessionsRequest)
 	return resp, err
 }
 
-func (s Server) purge(ctx context.Context, req *pb.PurgeSessionsRequest) (*pb.PurgeSessionsResponse, error) {
-	resp := &pb.PurgeSessionsResponse{}
-	for _, group := range s.Eraser.dir.State.SessionGroups() {
-		if req.GetGroup() == "" || req.GetGroup() == group {
-			if err := s.purgeGroup(ctx, group, req, resp); err != nil {
-				return nil, err
+func (s Server) purge(
+	ctx context.Context,
+	req *pb.PurgeSessionsRequest,
+	selectors selectors,
+) (*pb.PurgeSessionsResponse, error) {
+	state := s.Eraser.dir.State
+	residue := state.Residue()
+	resp := &pb.PurgeSessionsResponse{MatchedBySelector: make([]uint64, len(selectors.all))}
+
+	// Delete what matches, in one scan.
+	for _, group := range state.SessionGroups() {
+		if req.GetGroup() != "" && req.GetGroup() != group {
+			continue
+		}
+		err := s.scan(ctx, group, func(sessions []*pb.Session) error {
+			residue.Scanned(sessions)
+			matching := slices.DeleteFunc(sessions, func(session *pb.Session) bool {
+				return !selectors.match(session.GetLabels(), resp.GetMatchedBySelector())
+			})
+			resp.Matched += uint64(len(matching))
+			if req.GetDryRun() {
+				return nil
 			}
+			return s.deleteAll(ctx, group, matching)
+		})
+		if err != nil {
+			return nil, err
 		}
 	}
 	if req.GetDryRun() {
 		return resp, nil
 	}
-	result, err := s.commit(ctx, &pb.Command{Op: &pb.Command_EraseDeleted{EraseDeleted: &pb.EraseDeleted{}}}, "")
-	resp.Index = result.GetIndex()
-	return resp, err
+
+	// A session that is gone matches too while its bytes are not: it may have expired, or an
+	// interrupted purge may have deleted it.
+	resp.Index = state.EraseBefore()
+	matchesDeleted := slices.ContainsFunc(selectors.all, func(labels []fsm.Label) bool {
+		return state.Residue().MayHave(labels, resp.GetIndex())
+	})
+	resp.NothingToErase = resp.GetMatched() == 0 && !matchesDeleted && !req.GetEraseDeleted()
+	if !resp.GetNothingToErase() {
+		result, err := s.commit(ctx, &pb.Command{Op: &pb.Command_EraseDeleted{EraseDeleted: &pb.EraseDeleted{}}}, "")
+		if err != nil {
+			return nil, err
+		}
+		resp.Index = result.GetIndex()
+	}
+	if req.GetGroup() == "" {
+		residue.Complete()
+	}
+	return resp, nil
 }
 
-func (s Server) purgeGroup(
-	ctx context.Context,
-	group string,
-	req *pb.PurgeSessionsRequest,
-	resp *pb.PurgeSessionsResponse,
-) error {
-	query := (fsm.SessionQuery{Group: group, KeysOnly: true})
+// scan passes on a group's sessions without their values, a page at a time.
+func (s Server) scan(ctx context.Context, group string, visit func([]*pb.Session) error) error {
+	query := fsm.SessionQuery{Group: group, KeysOnly: true}
 	for ctx.Err() == nil {
 		page, err := s.Eraser.dir.State.Sessions(query)
 		if err != nil {
 			return err
 		}
-		var deletes []*pb.SessionOp
-		for _, session := range page.Sessions {
-			if matches(session.GetLabels(), req.GetSelector()) {
-				resp.Matched++
-				deletes = append(deletes, &pb.SessionOp{
-					Op: &pb.SessionOp_Delete{Delete: &pb.DeleteRequest{Group: group, Id: session.GetId()}},
-				})
-			}
-		}
-		if !req.GetDryRun() {
-			for ops := range slices.Chunk(deletes, hastate.MaxBatchOps) {
-				_, err := s.commit(
-					ctx,
-					&pb.Command{Op: &pb.Command_Sessions{Sessions: &pb.SessionOps{Ops: ops}}},
-					group,
-				)
-				if err != nil {
-					return err
-				}
-			}
+		if err := visit(page.Sessions); err != nil || page.Next == "" {
+			return err
 		}
 		query.After = page.Next
-		if query.After == "" {
-			return nil
-		}
 	}
 	return ctx.Err()
 }
 
-func matches(labels map[string]string, selector []string) bool {
-	return !slices.ContainsFunc(selector, func(label string) bool {
-		key, want, _ := strings.Cut(label, "=")
-		value, ok := labels[key]
-		return !ok || value != want
-	})
+func (s Server) deleteAll(ctx context.Context, group string, sessions []*pb.Session) error {
+	for chunk := range slices.Chunk(sessions, hastate.MaxBatchOps) {
+		batch := &pb.SessionOps{}
+		for _, session := range chunk {
+			batch.Ops = append(batch.Ops, &pb.SessionOp{
+				Op: &pb.SessionOp_Delete{Delete: &pb.DeleteRequest{Group: group, Id: session.GetId()}},
+			})
+		}
+		if _, err := s.commit(ctx, &pb.Command{Op: &pb.Command_Sessions{Sessions: batch}}, group); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (s Server) commit(ctx context.Context, cmd *pb.Command, group string) (*pb.Result, error) {
@@ -149,7 +160,7 @@ func (s Server) GetErasure(ctx context.Context, req *pb.GetErasureRequest) (*pb.
 	failure, _ := s.Eraser.failure.Load().(string)
 	own := &pb.MemberErasure{
 		NodeId: s.NodeID,
-		Erased: s.Eraser.Erased(req.GetIndex()),
+		Erased: req.GetIndex() == 0 || s.Eraser.Erased(req.GetIndex()),
 		Error:  strings.ToValidUTF8(failure, "?"),
 	}
 	if req.GetLocal() {

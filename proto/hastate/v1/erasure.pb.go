@@ -27,8 +27,13 @@ type PurgeSessionsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Empty: all groups.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	// Labels as key=value, at least one. A session must have all of them.
+	// Labels as key=value. A session must have all of them.
 	Selector []string `protobuf:"bytes,2,rep,name=selector,proto3" json:"selector,omitempty"`
+	// In place of selector: up to 10,000 selectors, of which a session must match one. A node
+	// older than 0.8.0 refuses such a request, because it finds no selector.
+	AnyOf []*PurgeSelector `protobuf:"bytes,4,rep,name=any_of,json=anyOf,proto3" json:"any_of,omitempty"`
+	// Erase the bytes of all deleted sessions even if nothing matches. It needs no selector.
+	EraseDeleted bool `protobuf:"varint,5,opt,name=erase_deleted,json=eraseDeleted,proto3" json:"erase_deleted,omitempty"`
 	// Only count the matching sessions.
 	DryRun        bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -79,6 +84,20 @@ func (x *PurgeSessionsRequest) GetSelector() []string {
 	return nil
 }
 
+func (x *PurgeSessionsRequest) GetAnyOf() []*PurgeSelector {
+	if x != nil {
+		return x.AnyOf
+	}
+	return nil
+}
+
+func (x *PurgeSessionsRequest) GetEraseDeleted() bool {
+	if x != nil {
+		return x.EraseDeleted
+	}
+	return false
+}
+
 func (x *PurgeSessionsRequest) GetDryRun() bool {
 	if x != nil {
 		return x.DryRun
@@ -86,18 +105,69 @@ func (x *PurgeSessionsRequest) GetDryRun() bool {
 	return false
 }
 
-type PurgeSessionsResponse struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Matched uint64                 `protobuf:"varint,1,opt,name=matched,proto3" json:"matched,omitempty"`
-	// The log index to pass to GetErasure; 0 in a dry run.
-	Index         uint64 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
+// PurgeSelector selects sessions by their labels.
+type PurgeSelector struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// 1 to 16 labels as key=value. A session must have all of them.
+	Selector      []string `protobuf:"bytes,1,rep,name=selector,proto3" json:"selector,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
+func (x *PurgeSelector) Reset() {
+	*x = PurgeSelector{}
+	mi := &file_hastate_v1_erasure_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PurgeSelector) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PurgeSelector) ProtoMessage() {}
+
+func (x *PurgeSelector) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_erasure_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PurgeSelector.ProtoReflect.Descriptor instead.
+func (*PurgeSelector) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_erasure_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *PurgeSelector) GetSelector() []string {
+	if x != nil {
+		return x.Selector
+	}
+	return nil
+}
+
+type PurgeSessionsResponse struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Matched uint64                 `protobuf:"varint,1,opt,name=matched,proto3" json:"matched,omitempty"`
+	// The log index to pass to GetErasure; 0 in a dry run. With nothing_to_erase it is that of the
+	// last erasure, or 0 if there was none.
+	Index uint64 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
+	// How many sessions each selector has matched, in the order of the request.
+	MatchedBySelector []uint64 `protobuf:"varint,3,rep,packed,name=matched_by_selector,json=matchedBySelector,proto3" json:"matched_by_selector,omitempty"`
+	// This purge has started no erasure, because no member has bytes that need one.
+	NothingToErase bool `protobuf:"varint,4,opt,name=nothing_to_erase,json=nothingToErase,proto3" json:"nothing_to_erase,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
 func (x *PurgeSessionsResponse) Reset() {
 	*x = PurgeSessionsResponse{}
-	mi := &file_hastate_v1_erasure_proto_msgTypes[1]
+	mi := &file_hastate_v1_erasure_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -109,7 +179,7 @@ func (x *PurgeSessionsResponse) String() string {
 func (*PurgeSessionsResponse) ProtoMessage() {}
 
 func (x *PurgeSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_erasure_proto_msgTypes[1]
+	mi := &file_hastate_v1_erasure_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -122,7 +192,7 @@ func (x *PurgeSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeSessionsResponse.ProtoReflect.Descriptor instead.
 func (*PurgeSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_erasure_proto_rawDescGZIP(), []int{1}
+	return file_hastate_v1_erasure_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *PurgeSessionsResponse) GetMatched() uint64 {
@@ -139,6 +209,20 @@ func (x *PurgeSessionsResponse) GetIndex() uint64 {
 	return 0
 }
 
+func (x *PurgeSessionsResponse) GetMatchedBySelector() []uint64 {
+	if x != nil {
+		return x.MatchedBySelector
+	}
+	return nil
+}
+
+func (x *PurgeSessionsResponse) GetNothingToErase() bool {
+	if x != nil {
+		return x.NothingToErase
+	}
+	return false
+}
+
 type GetErasureRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Index uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
@@ -150,7 +234,7 @@ type GetErasureRequest struct {
 
 func (x *GetErasureRequest) Reset() {
 	*x = GetErasureRequest{}
-	mi := &file_hastate_v1_erasure_proto_msgTypes[2]
+	mi := &file_hastate_v1_erasure_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -162,7 +246,7 @@ func (x *GetErasureRequest) String() string {
 func (*GetErasureRequest) ProtoMessage() {}
 
 func (x *GetErasureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_erasure_proto_msgTypes[2]
+	mi := &file_hastate_v1_erasure_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -175,7 +259,7 @@ func (x *GetErasureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetErasureRequest.ProtoReflect.Descriptor instead.
 func (*GetErasureRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_erasure_proto_rawDescGZIP(), []int{2}
+	return file_hastate_v1_erasure_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *GetErasureRequest) GetIndex() uint64 {
@@ -201,7 +285,7 @@ type GetErasureResponse struct {
 
 func (x *GetErasureResponse) Reset() {
 	*x = GetErasureResponse{}
-	mi := &file_hastate_v1_erasure_proto_msgTypes[3]
+	mi := &file_hastate_v1_erasure_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -213,7 +297,7 @@ func (x *GetErasureResponse) String() string {
 func (*GetErasureResponse) ProtoMessage() {}
 
 func (x *GetErasureResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_erasure_proto_msgTypes[3]
+	mi := &file_hastate_v1_erasure_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -226,7 +310,7 @@ func (x *GetErasureResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetErasureResponse.ProtoReflect.Descriptor instead.
 func (*GetErasureResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_erasure_proto_rawDescGZIP(), []int{3}
+	return file_hastate_v1_erasure_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *GetErasureResponse) GetMembers() []*MemberErasure {
@@ -250,7 +334,7 @@ type MemberErasure struct {
 
 func (x *MemberErasure) Reset() {
 	*x = MemberErasure{}
-	mi := &file_hastate_v1_erasure_proto_msgTypes[4]
+	mi := &file_hastate_v1_erasure_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -262,7 +346,7 @@ func (x *MemberErasure) String() string {
 func (*MemberErasure) ProtoMessage() {}
 
 func (x *MemberErasure) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_erasure_proto_msgTypes[4]
+	mi := &file_hastate_v1_erasure_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -275,7 +359,7 @@ func (x *MemberErasure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberErasure.ProtoReflect.Descriptor instead.
 func (*MemberErasure) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_erasure_proto_rawDescGZIP(), []int{4}
+	return file_hastate_v1_erasure_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *MemberErasure) GetNodeId() string {
@@ -311,14 +395,20 @@ var File_hastate_v1_erasure_proto protoreflect.FileDescriptor
 const file_hastate_v1_erasure_proto_rawDesc = "" +
 	"\n" +
 	"\x18hastate/v1/erasure.proto\x12\n" +
-	"hastate.v1\"a\n" +
+	"hastate.v1\"\xb8\x01\n" +
 	"\x14PurgeSessionsRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1a\n" +
-	"\bselector\x18\x02 \x03(\tR\bselector\x12\x17\n" +
-	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"G\n" +
+	"\bselector\x18\x02 \x03(\tR\bselector\x120\n" +
+	"\x06any_of\x18\x04 \x03(\v2\x19.hastate.v1.PurgeSelectorR\x05anyOf\x12#\n" +
+	"\rerase_deleted\x18\x05 \x01(\bR\feraseDeleted\x12\x17\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"+\n" +
+	"\rPurgeSelector\x12\x1a\n" +
+	"\bselector\x18\x01 \x03(\tR\bselector\"\xa1\x01\n" +
 	"\x15PurgeSessionsResponse\x12\x18\n" +
 	"\amatched\x18\x01 \x01(\x04R\amatched\x12\x14\n" +
-	"\x05index\x18\x02 \x01(\x04R\x05index\"?\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\x12.\n" +
+	"\x13matched_by_selector\x18\x03 \x03(\x04R\x11matchedBySelector\x12(\n" +
+	"\x10nothing_to_erase\x18\x04 \x01(\bR\x0enothingToErase\"?\n" +
 	"\x11GetErasureRequest\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x14\n" +
 	"\x05local\x18\x02 \x01(\bR\x05local\"I\n" +
@@ -346,25 +436,27 @@ func file_hastate_v1_erasure_proto_rawDescGZIP() []byte {
 	return file_hastate_v1_erasure_proto_rawDescData
 }
 
-var file_hastate_v1_erasure_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_hastate_v1_erasure_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_hastate_v1_erasure_proto_goTypes = []any{
 	(*PurgeSessionsRequest)(nil),  // 0: hastate.v1.PurgeSessionsRequest
-	(*PurgeSessionsResponse)(nil), // 1: hastate.v1.PurgeSessionsResponse
-	(*GetErasureRequest)(nil),     // 2: hastate.v1.GetErasureRequest
-	(*GetErasureResponse)(nil),    // 3: hastate.v1.GetErasureResponse
-	(*MemberErasure)(nil),         // 4: hastate.v1.MemberErasure
+	(*PurgeSelector)(nil),         // 1: hastate.v1.PurgeSelector
+	(*PurgeSessionsResponse)(nil), // 2: hastate.v1.PurgeSessionsResponse
+	(*GetErasureRequest)(nil),     // 3: hastate.v1.GetErasureRequest
+	(*GetErasureResponse)(nil),    // 4: hastate.v1.GetErasureResponse
+	(*MemberErasure)(nil),         // 5: hastate.v1.MemberErasure
 }
 var file_hastate_v1_erasure_proto_depIdxs = []int32{
-	4, // 0: hastate.v1.GetErasureResponse.members:type_name -> hastate.v1.MemberErasure
-	0, // 1: hastate.v1.ErasureService.PurgeSessions:input_type -> hastate.v1.PurgeSessionsRequest
-	2, // 2: hastate.v1.ErasureService.GetErasure:input_type -> hastate.v1.GetErasureRequest
-	1, // 3: hastate.v1.ErasureService.PurgeSessions:output_type -> hastate.v1.PurgeSessionsResponse
-	3, // 4: hastate.v1.ErasureService.GetErasure:output_type -> hastate.v1.GetErasureResponse
-	3, // [3:5] is the sub-list for method output_type
-	1, // [1:3] is the sub-list for method input_type
-	1, // [1:1] is the sub-list for extension type_name
-	1, // [1:1] is the sub-list for extension extendee
-	0, // [0:1] is the sub-list for field type_name
+	1, // 0: hastate.v1.PurgeSessionsRequest.any_of:type_name -> hastate.v1.PurgeSelector
+	5, // 1: hastate.v1.GetErasureResponse.members:type_name -> hastate.v1.MemberErasure
+	0, // 2: hastate.v1.ErasureService.PurgeSessions:input_type -> hastate.v1.PurgeSessionsRequest
+	3, // 3: hastate.v1.ErasureService.GetErasure:input_type -> hastate.v1.GetErasureRequest
+	2, // 4: hastate.v1.ErasureService.PurgeSessions:output_type -> hastate.v1.PurgeSessionsResponse
+	4, // 5: hastate.v1.ErasureService.GetErasure:output_type -> hastate.v1.GetErasureResponse
+	4, // [4:6] is the sub-list for method output_type
+	2, // [2:4] is the sub-list for method input_type
+	2, // [2:2] is the sub-list for extension type_name
+	2, // [2:2] is the sub-list for extension extendee
+	0, // [0:2] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_erasure_proto_init() }
@@ -378,7 +470,7 @@ func file_hastate_v1_erasure_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_erasure_proto_rawDesc), len(file_hastate_v1_erasure_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

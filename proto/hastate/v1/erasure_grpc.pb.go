@@ -32,7 +32,8 @@ const (
 // ErasureService removes sessions from the files of all members. It needs feature level 2.
 type ErasureServiceClient interface {
 	// PurgeSessions deletes the matching sessions. Each member then erases, in the background,
-	// the bytes of all sessions deleted so far. It is safe to repeat.
+	// the bytes of all sessions deleted so far. If no session matches, not even a deleted one that
+	// still awaits erasure, nothing is rewritten. It is safe to repeat.
 	PurgeSessions(ctx context.Context, in *PurgeSessionsRequest, opts ...grpc.CallOption) (*PurgeSessionsResponse, error)
 	// GetErasure asks the members whether they have finished.
 	GetErasure(ctx context.Context, in *GetErasureRequest, opts ...grpc.CallOption) (*GetErasureResponse, error)
@@ -73,7 +74,8 @@ func (c *erasureServiceClient) GetErasure(ctx context.Context, in *GetErasureReq
 // ErasureService removes sessions from the files of all members. It needs feature level 2.
 type ErasureServiceServer interface {
 	// PurgeSessions deletes the matching sessions. Each member then erases, in the background,
-	// the bytes of all sessions deleted so far. It is safe to repeat.
+	// the bytes of all sessions deleted so far. If no session matches, not even a deleted one that
+	// still awaits erasure, nothing is rewritten. It is safe to repeat.
 	PurgeSessions(context.Context, *PurgeSessionsRequest) (*PurgeSessionsResponse, error)
 	// GetErasure asks the members whether they have finished.
 	GetErasure(context.Context, *GetErasureRequest) (*GetErasureResponse, error)
