@@ -97,6 +97,9 @@ func (n *fakeNode) applyOp(op *pb.SessionOp) (*pb.SessionOpResult, error) {
 				Reason:        "the offset is not the end",
 			}
 		}
+		if len(o.Append.GetLabels()) > 0 {
+			s.Labels = o.Append.GetLabels()
+		}
 		s.Value = append(slices.Clone(s.Value), o.Append.GetData()...)
 		return &pb.SessionOpResult{EndOffset: uint64(len(s.GetValue()))}, nil
 	case *pb.SessionOp_Delete:
@@ -133,6 +136,54 @@ func (n *fakeNode) List(_ context.Context, req *pb.ListRequest) (*pb.ListRespons
 			}
 			resp.Sessions = append(resp.Sessions, s)
 		}
+	}
+	return resp, nil
+}
+
+// selected returns the sessions with a prefix and labels, in order of id.
+func (n *fakeNode) selected(prefix string, labels map[string]string) (sessions []*pb.Session) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, id := range slices.Sorted(maps.Keys(n.sessions)) {
+		matches := strings.HasPrefix(id, prefix)
+		for key, value := range labels {
+			matches = matches && n.sessions[id].GetLabels()[key] == value
+		}
+		if matches {
+			sessions = append(sessions, proto.CloneOf(n.sessions[id]))
+		}
+	}
+	return sessions
+}
+
+// Find begins with an empty page.
+func (n *fakeNode) Find(_ context.Context, req *pb.FindRequest) (*pb.FindResponse, error) {
+	if req.GetPageToken() == "" {
+		return &pb.FindResponse{Header: n.header(), NextPageToken: "rest"}, nil
+	}
+	return &pb.FindResponse{Header: n.header(), Sessions: n.selected(req.GetPrefix(), req.GetLabels())}, nil
+}
+
+// Count counts one session in each part.
+func (n *fakeNode) Count(_ context.Context, req *pb.CountRequest) (*pb.CountResponse, error) {
+	for _, s := range n.selected(req.GetPrefix(), req.GetLabels()) {
+		if s.GetId() > req.GetPageToken() {
+			size := uint64(len(s.GetValue()))
+			return &pb.CountResponse{Header: n.header(), Sessions: 1, Bytes: size, NextPageToken: s.GetId()}, nil
+		}
+	}
+	return &pb.CountResponse{Header: n.header()}, nil
+}
+
+// DeletePrefix deletes one session in each part.
+func (n *fakeNode) DeletePrefix(_ context.Context, req *pb.DeletePrefixRequest) (*pb.DeletePrefixResponse, error) {
+	resp := &pb.DeletePrefixResponse{Header: n.header()}
+	if sessions := n.selected(req.GetPrefix(), nil); len(sessions) > 0 {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		resp.Deleted = 1
+		resp.NextPageToken = sessions[0].GetId()
+		delete(n.sessions, sessions[0].GetId())
 	}
 	return resp, nil
 }

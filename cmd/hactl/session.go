@@ -7,7 +7,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"math"
 
 	"github.com/spf13/cobra"
 
@@ -25,7 +24,8 @@ type sessionNoun struct {
 func (a *app) sessionCmd() *cobra.Command {
 	s := &sessionNoun{app: a}
 	cmd := noun("session", "Read and write sessions",
-		s.getCmd(), s.listCmd(), s.watchCmd(), s.putCmd(), s.appendCmd(), s.deleteCmd(), s.purgeCmd())
+		s.getCmd(), s.listCmd(), s.countCmd(), s.watchCmd(),
+		s.putCmd(), s.appendCmd(), s.importCmd(), s.deleteCmd(), s.purgeCmd())
 	cmd.PersistentFlags().StringVarP(&s.group, "group", "g", "",
 		"`group` of the sessions (default: "+hastate.DefaultGroup+", or the only one there is)")
 	_ = cmd.RegisterFlagCompletionFunc("group", a.completeGroups)
@@ -56,12 +56,13 @@ func (s *sessionNoun) do(
 
 func (s *sessionNoun) getCmd() *cobra.Command {
 	var local, value bool
+	var offset uint64
 	cmd := &cobra.Command{
 		Use: "get ID", Short: "Show a session", Args: exactly(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			var session *pb.Session
 			err := s.do(cmd, reads, func(ctx context.Context, sessions *client.Sessions) (err error) {
-				session, err = sessions.Get(ctx, args[0], readLevel(local))
+				session, err = sessions.GetFrom(ctx, args[0], offset, readLevel(local))
 				return err
 			})
 			if err != nil {
@@ -77,6 +78,7 @@ func (s *sessionNoun) getCmd() *cobra.Command {
 		},
 	}
 	cmd.Flags().BoolVar(&local, "local", false, "read from one node without a quorum; the result may be stale")
+	cmd.Flags().Uint64Var(&offset, "offset", 0, "leave out the bytes of the stream before this offset")
 	cmd.Flags().BoolVar(&value, "value", false,
 		"write only the value: exact bytes to a pipe or file, escaped on a terminal")
 	return cmd
@@ -104,98 +106,44 @@ func ttlText(ms uint64) string {
 	return millis(ms)
 }
 
-func (s *sessionNoun) listCmd() *cobra.Command {
-	var o client.ListOptions
-	var local, values bool
-	var limit int
-	cmd := &cobra.Command{
-		Use: "list", Short: "List sessions in order of id", Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			if limit < 1 {
-				return usagef("--limit %d is below 1", limit)
-			}
-			if !s.forPeople() && !cmd.Flags().Changed("limit") {
-				limit = math.MaxInt - 1 // a program would take a part for all
-			}
-			o.Level = readLevel(local)
-			o.KeysOnly = !values
-			o.PageSize = uint32(min(limit+1, 1000))
-			reply := &pb.ListResponse{}
-			more := false
-			err := s.do(cmd, reads, func(ctx context.Context, sessions *client.Sessions) error {
-				for session, err := range sessions.List(ctx, o) {
-					if err != nil {
-						return err
-					}
-					more = len(reply.Sessions) == limit
-					if more {
-						break
-					}
-					reply.Sessions = append(reply.Sessions, session)
-				}
-				return nil
-			})
-			if err != nil {
-				return err
-			}
-			return s.printSessions(reply, more, limit)
-		},
-	}
-	cmd.Flags().StringVar(&o.Prefix, "prefix", "", "only ids that start with this prefix")
-	cmd.Flags().BoolVar(&local, "local", false, "read from one node without a quorum; the result may be stale")
-	cmd.Flags().BoolVar(&values, "values", false, "include the values (json and yaml)")
-	cmd.Flags().IntVar(&limit, "limit", 100, "maximum number of sessions; json and yaml list all unless this is given")
-	return cmd
-}
-
-func (s *sessionNoun) printSessions(reply *pb.ListResponse, more bool, limit int) error {
-	err := s.print(reply, func(t table) {
-		t.head("SESSION", "OWNER", "REVISION", "EPOCH", "TTL", "MODEL", "LABELS")
-		for _, v := range reply.GetSessions() {
-			t.row(
-				v.GetId(), v.GetOwner(), v.GetRevision(), v.GetEpoch(), ttlText(v.GetTtlMs()), v.GetModelDigest(),
-				pairsText(v.GetLabels()),
-			)
-		}
-	})
-	if err == nil && more {
-		_, err = fmt.Fprintf(s.err, "there are more than %d: use --limit or --prefix\n", limit)
-	}
-	return err
-}
-
 func (s *sessionNoun) watchCmd() *cobra.Command {
-	var prefix string
-	var after uint64
+	var o client.WatchOptions
 	var count int
 	cmd := &cobra.Command{
 		Use: "watch", Short: "Show changes of sessions as they happen", Args: cobra.NoArgs,
 		Long: `Show the sessions and then each change, one line each, until interrupted. With
 -o json each line is one JSON object. A line "resync" says that changes were
-missed: the current sessions follow.`,
+missed: the current sessions follow.
+
+With --appends, a change that is marked "appended" has only the bytes that follow
+the session's last change. Any other has the whole value.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if o.KeysOnly && o.Appends {
+				return usagef("--keys-only and --appends cannot be used together")
+			}
 			if err := s.choose(cmd, reads); err != nil {
 				return err
 			}
 			return s.stream(cmd, func(ctx context.Context, c *client.Client) error {
-				return c.Sessions(s.group).Watch(
+				return c.Sessions(s.group).WatchWith(
 					ctx,
-					prefix,
-					after,
+					o,
 					atMost(count, func(ch client.SessionChange) (bool, error) {
-						return ch.Event != nil, s.printSessionChange(ch)
+						return ch.Event != nil, s.printSessionChange(ch, o.KeysOnly)
 					}),
 				)
 			})
 		},
 	}
-	cmd.Flags().StringVar(&prefix, "prefix", "", "only ids that start with this prefix")
-	cmd.Flags().Uint64Var(&after, "after", 0, "begin after this `revision` instead of with the current sessions")
+	cmd.Flags().StringVar(&o.Prefix, "prefix", "", "only ids that start with this prefix")
+	cmd.Flags().Uint64Var(&o.After, "after", 0, "begin after this `revision` instead of with the current sessions")
+	cmd.Flags().BoolVar(&o.KeysOnly, "keys-only", false, "leave out the values")
+	cmd.Flags().BoolVar(&o.Appends, "appends", false, "receive only the new bytes of an append")
 	cmd.Flags().IntVar(&count, "count", 0, "exit after this many changes (0: never)")
 	return cmd
 }
 
-func (s *sessionNoun) printSessionChange(ch client.SessionChange) error {
+func (s *sessionNoun) printSessionChange(ch client.SessionChange, keysOnly bool) error {
 	if ch.Resync {
 		if !s.forPeople() {
 			return s.printJSON([]byte(`{"resync":true}`), true)
@@ -214,12 +162,18 @@ func (s *sessionNoun) printSessionChange(ch client.SessionChange) error {
 			what = "expired"
 		case e.GetDeleted():
 			what = "deleted"
+		case e.GetAppended():
+			what = "appended"
 		}
-		_, err := fmt.Fprintln(
-			w,
-			oneLine(fmt.Sprintf("time=%s revision=%d %s session=%s owner=%s bytes=%d", now(), e.GetRevision(), what,
-				e.GetSession().GetId(), e.GetSession().GetOwner(), len(e.GetSession().GetValue()))),
-		)
+		text := fmt.Sprintf("time=%s revision=%d %s session=%s owner=%s",
+			now(), e.GetRevision(), what, e.GetSession().GetId(), e.GetSession().GetOwner())
+		if !keysOnly {
+			text += fmt.Sprintf(" bytes=%d", len(e.GetSession().GetValue()))
+		}
+		if e.GetAppended() {
+			text += fmt.Sprintf(" offset=%d", e.GetSession().GetBaseOffset())
+		}
+		_, err := fmt.Fprintln(w, oneLine(text))
 		return err
 	})
 }

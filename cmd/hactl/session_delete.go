@@ -52,35 +52,49 @@ func (s *sessionNoun) deleteCmd() *cobra.Command {
 	return cmd
 }
 
-// deletePrefix lists first, so that the question says how many.
+// deletePrefix counts first if it has to ask, so that the question says how many.
 func (s *sessionNoun) deletePrefix(cmd *cobra.Command, prefix string, epoch uint64, yes bool) error {
-	var ids []string
-	err := s.do(cmd, changes, func(ctx context.Context, sessions *client.Sessions) error {
-		for session, err := range sessions.List(ctx, client.ListOptions{
-			Prefix:   prefix,
-			PageSize: 1000,
-			KeysOnly: true,
-		}) {
-			if err != nil {
-				return err
-			}
-			ids = append(ids, session.GetId())
+	if err := s.choose(cmd, changes); err != nil {
+		return err
+	}
+	if !yes {
+		total, err := s.count(cmd, selection{prefix: prefix})
+		if err != nil {
+			return err
 		}
-		return nil
-	})
-	if err != nil {
-		return err
+		question := fmt.Sprintf(
+			"delete %d sessions of group %q that begin with %q?",
+			total.GetSessions(),
+			s.group,
+			prefix,
+		)
+		if err := s.confirm(false, question); err != nil {
+			return err
+		}
 	}
-	err = s.confirm(yes, fmt.Sprintf("delete %d sessions of group %q that begin with %q?", len(ids), s.group, prefix))
-	if err != nil {
-		return err
+
+	ask := func(ctx context.Context, service pb.SessionServiceClient, token string) (*pb.DeletePrefixResponse, error) {
+		return service.DeletePrefix(ctx, &pb.DeletePrefixRequest{
+			Group: s.group, Prefix: prefix, Epoch: epoch, Paged: true, PageToken: token,
+		})
 	}
-	return s.deleteAll(cmd, ids, 0, epoch)
+	var deleted uint64
+	for part, err := range pagesOf(s.app, cmd, ask) {
+		if err != nil {
+			return fmt.Errorf("delete sessions of group %q (at least %d deleted so far): %w", s.group, deleted, err)
+		}
+		deleted += part.GetDeleted()
+	}
+	return s.printDeleted(deleted)
+}
+
+func (s *sessionNoun) printDeleted(deleted uint64) error {
+	return s.printValue(map[string]uint64{"deleted": deleted}, func(t table) { t.line("%d deleted", deleted) })
 }
 
 // deleteAll deletes in batches; each is atomic, all together are not.
 func (s *sessionNoun) deleteAll(cmd *cobra.Command, ids []string, ifRevision, epoch uint64) error {
-	deleted := 0
+	var deleted uint64
 	err := s.do(cmd, changes, func(ctx context.Context, sessions *client.Sessions) error {
 		for chunk := range slices.Chunk(ids, hastate.MaxBatchOps) {
 			ops := make([]*pb.SessionOp, len(chunk))
@@ -104,5 +118,5 @@ func (s *sessionNoun) deleteAll(cmd *cobra.Command, ids []string, ifRevision, ep
 	if err != nil {
 		return fmt.Errorf("delete sessions of group %q (%d of %d deleted so far): %w", s.group, deleted, len(ids), err)
 	}
-	return s.printValue(map[string]int{"deleted": deleted}, func(t table) { t.line("%d deleted", deleted) })
+	return s.printDeleted(deleted)
 }

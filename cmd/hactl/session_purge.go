@@ -73,7 +73,12 @@ is 0 only when all members have finished. Backups are not changed. The default t
 		"`key=value` that a session must have; repeatable or comma-separated")
 	f.StringArrayVar(&flags.selectors, "selector", nil,
 		"comma-separated `labels` that a session must have; if repeated, any one selector is enough")
-	f.StringArrayVar(&flags.files, "selectors-from", nil, "`file` with one selector on each line, or - for standard input")
+	f.StringArrayVar(
+		&flags.files,
+		"selectors-from",
+		nil,
+		"`file` with one selector on each line, or - for standard input",
+	)
 	f.BoolVar(&req.EraseDeleted, "erase-deleted", false, "erase all deleted sessions, even if nothing matches")
 	f.BoolVar(&req.DryRun, "dry-run", false, "only count the matching sessions")
 	f.BoolVar(&wait, "wait", false, "return when the bytes are in no file of any member")

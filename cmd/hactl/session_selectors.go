@@ -34,7 +34,9 @@ type selectorFlags struct {
 func (a *app) readSelectors(flags selectorFlags) (all []*pb.PurgeSelector, err error) {
 	if len(flags.labels) > 0 {
 		if len(flags.selectors)+len(flags.files) > 0 {
-			return nil, usagef("--label cannot be used with --selector or --selectors-from: put its labels into each selector")
+			return nil, usagef(
+				"--label cannot be used with --selector or --selectors-from: put its labels into each selector",
+			)
 		}
 		labels, err := parseSelector(flags.labels)
 		return []*pb.PurgeSelector{{Selector: labels}}, err

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"strings"
 	"time"
@@ -120,7 +121,12 @@ has now. Offset 0 also creates the session.`,
 				args[0],
 				func(ctx context.Context, sessions *client.Sessions) (*pb.SessionOpResult, error) {
 					if !cmd.Flags().Changed("offset") {
-						session, err := sessions.Get(ctx, args[0], pb.ReadLevel_READ_LEVEL_LINEARIZABLE)
+						session, err := sessions.GetFrom(
+							ctx,
+							args[0],
+							math.MaxInt64,
+							pb.ReadLevel_READ_LEVEL_LINEARIZABLE,
+						)
 						if err != nil && !errors.Is(err, hastate.ErrNotFound) {
 							return nil, err
 						}
@@ -135,6 +141,7 @@ has now. Offset 0 also creates the session.`,
 	f.Uint64Var(&req.Offset, "offset", 0, "where the data begins in the stream (default: its end)")
 	f.Uint64Var(&req.TrimBefore, "trim-before", 0, "discard the stream before this offset")
 	f.StringVar(&req.Owner, "owner", "", "new owner")
+	f.StringToStringVar(&req.Labels, "label", nil, "`key=value` to add or change, may be repeated")
 	f.DurationVar(&ttl, "ttl", 0, "time to live if this creates the session (0: no expiry)")
 	f.Uint64Var(&req.Epoch, "epoch", 0, "fail unless this is the group's current epoch")
 	return cmd
