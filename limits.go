@@ -57,6 +57,8 @@ const (
 
 	// MaxBatchOps bounds the operations of one SessionService.Batch.
 	MaxBatchOps = 256
+	// MaxPurgeSelectors bounds the selectors of one ErasureService.PurgeSessions.
+	MaxPurgeSelectors = 10_000
 	// MaxEntryCommands and MaxEntryBytes bound one log entry.
 	MaxEntryCommands = 4096
 	MaxEntryBytes    = 1 << 20

@@ -178,6 +178,7 @@ type Machine struct {
 	// applyTx is the read transaction of the entry that is being applied.
 	applyTx *bolt.Tx
 	expiry  *Expiry
+	residue *Residue
 	failed  error // Why the Machine was halted, or nil.
 
 	// reached is applied and term for those who cannot wait for mu.
@@ -304,6 +305,7 @@ func (m *Machine) adopt(db *bolt.DB, c contents) {
 	m.state.Settings = c.settings
 	m.publishSettings()
 	m.reach(c.meta.applied, c.meta.term)
+	m.residue = newResidue(c.meta.applied)
 	m.flushed = c.meta.applied
 	m.flushedRevision = c.meta.revision
 	m.configuration = c.meta.configuration

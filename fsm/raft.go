@@ -128,6 +128,7 @@ func (m *Machine) publish() {
 	if m.expiry != nil {
 		m.expiry.note(s)
 	}
+	m.residue.note(s.Events, m.applied)
 	if s.Leaped {
 		s.Leaped = false
 		wake = true
