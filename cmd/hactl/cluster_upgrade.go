@@ -20,8 +20,8 @@ func (a *app) clusterCmd() *cobra.Command {
 		Long: `Raise the cluster's feature level to the highest that its nodes support. Every
 member, voter or replica, must be upgraded.
 
-A cluster raises itself to level 4 as soon as every member supports that, so you
-normally do not need this command. It says which member is in the way.
+A new cluster starts at level 5. An upgraded one stays at level 4, so that it can
+roll back to 0.7.0, until you run this command. It says which member is in the way.
 
 The level cannot be lowered: releases that lack it cannot join the cluster or open
 its data directories. Running the command again changes nothing.`,

@@ -80,9 +80,10 @@ func (d *Discovery) bootstrapRestored(
 	answers map[string]*peerpb.HelloResponse,
 ) (string, error) {
 	// Connect to the other founders.
-	first := &pb.InitCluster{ClusterId: cmp.Or(d.identity.ClusterID(), newClusterID()), FeatureLevel: feature.Baseline}
+	first := &pb.InitCluster{ClusterId: cmp.Or(d.identity.ClusterID(), newClusterID()), FeatureLevel: feature.Highest}
 	founders := map[string]pb.BackupPeerServiceClient{}
 	for _, id := range ids[1:] { // this node is the first
+		first.FeatureLevel = feature.Shared(first.GetFeatureLevel(), answers[id].GetFeatureLevel())
 		conn, err := d.dialNode(id, answers[id].GetAddress())
 		if err != nil {
 			return "", err

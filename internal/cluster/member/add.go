@@ -27,7 +27,7 @@ func (m *Membership) Join(ctx context.Context, req *peerpb.JoinRequest) (*peerpb
 		if cluster = m.cfg.State.ClusterID(); cluster == "" {
 			return later("the cluster is still bootstrapping and has no id yet: try again")
 		}
-		if err := checkLevel(req.GetNodeId(), req.GetFeatureLevel()); err != nil {
+		if err := m.checkLevel(req.GetNodeId(), req.GetFeatureLevel()); err != nil {
 			return err
 		}
 		if s, ok := p.server(raft.ServerID(req.GetNodeId())); ok {
@@ -222,5 +222,5 @@ func (m *Membership) inspect(ctx context.Context, id, address string) error {
 			id,
 		)
 	}
-	return checkLevel(id, hello.GetFeatureLevel())
+	return m.checkLevel(id, hello.GetFeatureLevel())
 }

@@ -40,7 +40,7 @@ func (m *Membership) Found(ctx context.Context, clusterID string) error {
 		return later("the founders of the cluster are not known yet")
 	}
 	deadline := time.Now().Add(founderTimeout)
-	roles, unknown := m.founders(ctx, conf)
+	roles, level, unknown := m.founders(ctx, conf)
 	for roles && len(unknown) > 0 {
 		if !time.Now().Before(deadline) {
 			m.cfg.Logger.Warn("the new cluster starts without enforced roles, "+
@@ -52,32 +52,37 @@ func (m *Membership) Found(ctx context.Context, clusterID string) error {
 		if err := retry.Sleep(ctx, founderInterval); err != nil {
 			return err
 		}
-		roles, unknown = m.founders(ctx, conf)
+		roles, level, unknown = m.founders(ctx, conf)
 	}
-	first := &pb.InitCluster{ClusterId: clusterID, FeatureLevel: feature.Baseline, EnforceRoles: roles}
+	first := &pb.InitCluster{ClusterId: clusterID, FeatureLevel: level, EnforceRoles: roles}
 	if err := m.propose(ctx, &pb.Command{Op: &pb.Command_InitCluster{InitCluster: first}}); err != nil {
 		return fmt.Errorf("write the cluster id: %w", err)
 	}
 	return nil
 }
 
-// founders reports whether all known founders have role certificates. For one that does not respond
-// now, what it said during discovery counts.
-func (m *Membership) founders(ctx context.Context, conf raft.Configuration) (roles bool, unknown []raft.ServerID) {
+// founders reports whether all known founders have role certificates, and the highest level that all
+// are known to support. For one that does not respond now, what it said during discovery counts.
+func (m *Membership) founders(
+	ctx context.Context,
+	conf raft.Configuration,
+) (roles bool, level uint32, unknown []raft.ServerID) {
 	roles = m.cfg.RoleCertificate
+	level = feature.Highest
 	for _, a := range m.askAll(ctx, &plan{conf: conf}) {
-		said := Seen{RoleCertificate: a.hello.GetRoleCertificate()}
+		said := Seen{RoleCertificate: a.hello.GetRoleCertificate(), FeatureLevel: a.hello.GetFeatureLevel()}
 		ok := true
 		if a.err != nil {
 			said, ok = m.cfg.Seen(a.id)
 		}
+		level = feature.Shared(level, said.FeatureLevel)
 		if !ok {
 			unknown = append(unknown, a.id)
 			continue
 		}
 		roles = roles && said.RoleCertificate
 	}
-	return roles, unknown
+	return roles, level, unknown
 }
 
 // Upgrade raises the cluster to the requested feature level, by default the highest of this binary,
@@ -175,9 +180,13 @@ func (m *Membership) askAll(ctx context.Context, p *plan) []answer {
 }
 
 // checkLevel refuses a node that is too old to become a member.
-func checkLevel(id string, supported uint32) error {
+func (m *Membership) checkLevel(id string, supported uint32) error {
 	if err := feature.CheckNode(id, supported); err != nil {
 		return refuse("%v", err)
+	}
+	if level := m.cfg.State.FeatureLevel(); supported < level {
+		return refuse("node %s supports only feature level %d, but the cluster is at level %d: upgrade that node",
+			id, supported, level)
 	}
 	return nil
 }
@@ -246,7 +255,7 @@ func (m *Membership) FeatureLevels() *pb.FeatureLevels {
 		}
 		common = min(common, levels.GetMembers()[string(s.ID)])
 	}
-	if common > levels.GetCluster() {
+	if common == feature.Highest && common > levels.GetCluster() {
 		levels.Available = common
 	}
 	return levels

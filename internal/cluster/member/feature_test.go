@@ -3,6 +3,7 @@
 package member
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -19,11 +20,13 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// upgraded makes nodes report level 4 and a role certificate, now and in their last Hello.
-func (w *world) upgraded(ids ...raft.ServerID) *world {
+func (w *world) upgraded(ids ...raft.ServerID) *world { return w.supporting(feature.Highest, ids...) }
+
+// supporting makes nodes report a level and a role certificate, now and in their last Hello.
+func (w *world) supporting(level uint32, ids ...raft.ServerID) *world {
 	for _, id := range ids {
-		w.at[addr(id)].FeatureLevel, w.at[addr(id)].RoleCertificate = feature.Level4, true
-		w.seen[id] = Seen{FeatureLevel: feature.Level4, RoleCertificate: true}
+		w.at[addr(id)].FeatureLevel, w.at[addr(id)].RoleCertificate = level, true
+		w.seen[id] = Seen{FeatureLevel: level, RoleCertificate: true}
 	}
 	return w
 }
@@ -48,20 +51,25 @@ func TestFound(t *testing.T) {
 		want   string
 		waits  time.Duration
 	}{
-		"all founders respond": {func(*world) {}, "found c1 level=4 roles=true", 0},
+		"all founders respond": {func(*world) {}, "found c1 level=5 roles=true", 0},
+		"a founder of 0.7.0": {
+			func(w *world) { w.supporting(feature.Level4, "n2") },
+			"found c1 level=4 roles=true",
+			0,
+		},
 		"an existing cluster":  {func(w *world) { w.unborn = false }, "", 0},
 		"a founder without role": {
 			func(w *world) { w.at[addr("n3")].RoleCertificate = false },
-			"found c1 level=4 roles=false",
+			"found c1 level=5 roles=false",
 			0,
 		},
-		"a founder has crashed":   {func(w *world) { w.silence("n3") }, "found c1 level=4 roles=true", 0},
+		"a founder has crashed":   {func(w *world) { w.silence("n3") }, "found c1 level=5 roles=true", 0},
 		"one is never heard from": {neverHeard, "found c1 level=4 roles=false", founderTimeout},
 		"one restarts late": {func(w *world) {
 			hello := w.at[addr("n3")]
 			neverHeard(w)
 			time.AfterFunc(founderInterval/2, func() { w.locked(func() { w.at[addr("n3")] = hello }) })
-		}, "found c1 level=4 roles=true", founderInterval},
+		}, "found c1 level=5 roles=true", founderInterval},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -83,15 +91,22 @@ func TestFound(t *testing.T) {
 func TestUpgrade(t *testing.T) {
 	w := newWorld("n1", "n2", "n3").upgraded("n2", "n3")
 	m := newMembership(t, w)
-	_, err := m.Upgrade(t.Context(), &pb.UpgradeClusterRequest{Level: 5})
-	wantRefusal(t, err, "level 4, not 5")
+	_, err := m.Upgrade(t.Context(), &pb.UpgradeClusterRequest{Level: 6})
+	wantRefusal(t, err, "level 5, not 6")
 	for _, step := range []struct {
+		level    uint32
 		dryRun   bool
 		previous uint32
 		did      string
-	}{{true, 1, ""}, {false, 1, "raise 4"}, {false, 4, "raise 4"}} {
-		resp, err := m.Upgrade(t.Context(), &pb.UpgradeClusterRequest{DryRun: step.dryRun})
-		if err != nil || resp.GetPreviousLevel() != step.previous || resp.GetLevel() != 4 || w.story() != step.did {
+	}{
+		{0, true, 1, ""},
+		{4, false, 1, "raise 4"}, // as a cluster raises itself
+		{0, false, 4, "raise 4, raise 5"},
+		{0, false, 5, "raise 4, raise 5"},
+	} {
+		resp, err := m.Upgrade(t.Context(), &pb.UpgradeClusterRequest{Level: step.level, DryRun: step.dryRun})
+		reached := resp.GetLevel() == cmp.Or(step.level, 5)
+		if err != nil || resp.GetPreviousLevel() != step.previous || !reached || w.story() != step.did {
 			t.Errorf("%+v: %v, %v, did %q", step, resp, err, w.story())
 		}
 	}
@@ -118,7 +133,7 @@ func TestUpgrade_NamesEveryObstacle(t *testing.T) {
 	}
 }
 
-func TestUpgrade_DoesNotWaitForAMemberThatIsDown(t *testing.T) {
+func TestUpgrade_OnlyBaselineDoesNotWaitForAMemberThatIsDown(t *testing.T) {
 	w := newWorld("n1", "n2", "n3")
 	w.add("r1", raft.Nonvoter)
 	w.upgraded("n2", "n3", "r1")
@@ -126,7 +141,10 @@ func TestUpgrade_DoesNotWaitForAMemberThatIsDown(t *testing.T) {
 	w.silence("r1")
 	delete(w.seen, "r1") // it has been down since before this node started
 	w.records["r1"] = &pb.Member{NodeId: "r1", Address: addr("r1"), Version: "v0.7.0"}
-	_, err := newMembership(t, w).Upgrade(t.Context(), &pb.UpgradeClusterRequest{})
+	m := newMembership(t, w)
+	_, err := m.Upgrade(t.Context(), &pb.UpgradeClusterRequest{})
+	wantRefusal(t, err, "n3 is unreachable", "r1 is unreachable")
+	_, err = m.Upgrade(t.Context(), &pb.UpgradeClusterRequest{Level: feature.Baseline})
 	if err != nil || w.story() != "raise 4" {
 		t.Errorf("%v, did %q", err, w.story())
 	}
@@ -179,6 +197,25 @@ func TestJoin_RefusesAnOlderNode(t *testing.T) {
 	}
 }
 
+func TestJoin_RefusesANodeBelowTheClusterLevel(t *testing.T) {
+	const refusal = "node n4 supports only feature level 4, but the cluster is at level 5"
+	w := newWorld("n1", "n2", "n3")
+	w.level = feature.Level5
+	w.newcomer("n4", addr("n4"))
+	w.supporting(feature.Level4, "n4")
+	m := newMembership(t, w)
+	join := &peerpb.JoinRequest{NodeId: "n4", Address: addr("n4"), Empty: true, FeatureLevel: feature.Level4}
+	_, err := m.Join(t.Context(), join)
+	wantRefusal(t, err, refusal)
+	_, err = m.Add(t.Context(), "n4", addr("n4"), false)
+	wantRefusal(t, err, refusal)
+
+	w.level = feature.Level4
+	if _, err = m.Join(t.Context(), join); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestReadyForBaseline(t *testing.T) {
 	w := newWorld("n1", "n2", "n3").upgraded("n2")
 	m := newMembership(t, w)
@@ -215,13 +252,15 @@ func TestFeatureLevels(t *testing.T) {
 			t.Errorf("got %v", got)
 		}
 	}
-	check(1, 0, map[string]uint32{"n1": 4, "n2": 4, "n3": 1})
+	check(1, 0, map[string]uint32{"n1": 5, "n2": 5, "n3": 1})
 	delete(w.seen, "n3")
-	check(1, 0, map[string]uint32{"n1": 4, "n2": 4})
+	check(1, 0, map[string]uint32{"n1": 5, "n2": 5})
 	w.upgraded("n3")
-	check(1, 4, map[string]uint32{"n1": 4, "n2": 4, "n3": 4})
+	check(1, 5, map[string]uint32{"n1": 5, "n2": 5, "n3": 5})
 	w.level = feature.Level4
-	check(4, 0, map[string]uint32{"n1": 4, "n2": 4, "n3": 4})
+	check(4, 5, map[string]uint32{"n1": 5, "n2": 5, "n3": 5})
+	w.supporting(feature.Level4, "n3")
+	check(4, 0, map[string]uint32{"n1": 5, "n2": 5, "n3": 4})
 	w.unborn = true
 	check(0, 0, nil)
 }

@@ -13,6 +13,10 @@ import (
 // Baseline is the level that every peer must support. A cluster raises itself to it.
 const Baseline = Level4
 
+// Shared returns the level of a new cluster whose founders support levels a and b. It is Baseline
+// if one is not known.
+func Shared(a, b uint32) uint32 { return max(Baseline, min(a, b)) }
+
 // ErrOlderPeer is the refusal of a program that is too old for a rolling upgrade or a rollback.
 var ErrOlderPeer = errors.New("older than 0.7.0: upgrade all nodes and gates to 0.7.0 first, and then to this release")
 
