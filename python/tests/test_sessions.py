@@ -161,3 +161,40 @@ def test_close_ends_a_watch(cluster):
         assert isinstance(waiting.exception(PATIENCE), hastate.Closed)
     with pytest.raises(hastate.Closed):
         client.sessions().put("a", b"")
+
+
+def test_count_find_and_delete_by_prefix(sessions):
+    for user in ("ann", "bob"):
+        batch = hastate.Batch()
+        for i in range(200):
+            batch.append(f"{user}/{i:03}", b"x" * 100, offset=0, labels={"user": user, "odd": str(i % 2)})
+        sessions.commit(batch)
+    sessions.append("ann/001", b"y", offset=100, labels={"topic": "tea"})
+    assert [s.id for s in sessions.list(labels={"user": "ann", "topic": "tea"})] == ["ann/001"]
+    everything = sessions.count()
+    assert everything.sessions == 400 and 400 * 100 < everything.bytes < 400 * 300
+    assert sessions.count("bob/", labels={"odd": "1"}).sessions == 100
+
+    with pytest.raises(hastate.InvalidArgument):
+        sessions.delete_prefix("")
+    bob = sessions.count("bob/")
+    assert sessions.delete_prefix("ann/") == 200
+    assert sessions.count() == bob
+
+
+def test_only_appended_bytes_or_keys(sessions):
+    sessions.append("chat", b"Hello", offset=0)
+    appends, keys = events(sessions.watch(appends=True)), events(sessions.watch(keys_only=True))
+    first = next(appends)
+    assert (first.session.value, first.appended, next(keys).session.value) == (b"Hello", False, b"")
+
+    sessions.append("chat", b", world", offset=5, trim_before=2)
+    more = next(appends)
+    assert (more.session.value, more.session.base_offset, more.appended, more.trim_before) == (b", world", 5, True, 2)
+    assert next(keys).session.value == b""
+    rest = sessions.get("chat", offset=7)
+    assert (rest.value, rest.base_offset, rest.end_offset) == (b"world", 7, 12)
+
+    sessions.put("chat", b"Another text that is longer")
+    replaced = next(appends)
+    assert (replaced.session.value, replaced.appended) == (b"Another text that is longer", False)

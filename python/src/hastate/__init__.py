@@ -24,7 +24,7 @@ from ._errors import (
 from ._instance import Instance, Work
 from ._role import Lease
 from ._target import TLS
-from ._types import Change, Model, Primary, Session
+from ._types import Change, Model, Primary, Session, Usage
 
 __all__ = [
     "TLS",
@@ -57,5 +57,6 @@ __all__ = [
     "Session",
     "Sessions",
     "Unavailable",
+    "Usage",
     "Work",
 ]

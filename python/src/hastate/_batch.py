@@ -67,6 +67,7 @@ class Batch:
         trim_before: int = 0,
         ttl: Duration | None = None,
         owner: str = "",
+        labels: Mapping[str, str] | None = None,
     ) -> Batch:
         append = pb.AppendRequest(
             id=to_id(id),
@@ -75,6 +76,7 @@ class Batch:
             trim_before=trim_before,
             owner=owner,
             ttl_ms=ttl_ms(ttl),
+            labels=labels,
         )
         return self._add(pb.SessionOp(append=append))
 

@@ -29,7 +29,9 @@ class Sessions(SessionOperations):
     append = blocking(SessionOperations._append)
     touch = blocking(SessionOperations._touch)
     delete = blocking(SessionOperations._delete)
+    delete_prefix = blocking(SessionOperations._delete_prefix)
     commit = blocking(SessionOperations._commit)
+    count = blocking(SessionOperations._count)
     list = iterable(SessionOperations._list)
     watch = iterable(SessionOperations._watch)
 
@@ -42,7 +44,9 @@ class AsyncSessions(SessionOperations):
     append = awaitable(SessionOperations._append)
     touch = awaitable(SessionOperations._touch)
     delete = awaitable(SessionOperations._delete)
+    delete_prefix = awaitable(SessionOperations._delete_prefix)
     commit = awaitable(SessionOperations._commit)
+    count = awaitable(SessionOperations._count)
     list = async_iterable(SessionOperations._list)
     watch = async_iterable(SessionOperations._watch)
 

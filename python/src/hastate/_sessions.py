@@ -3,14 +3,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+import contextlib
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from ._arguments import ID, Duration, deadline_in, required, to_id
 from ._batch import Batch, Result
 from ._errors import Compacted, Fenced, NotFound
 from ._pool import Pool
 from ._steps import Backoff, Steps, Stream, Wait
-from ._types import Change, Session, to_session
+from ._types import Change, Session, Usage, to_session
 from ._writer import Writer
 from .v1 import common_pb2
 from .v1 import session_pb2 as pb
@@ -33,8 +34,13 @@ class SessionOperations:
         for op in request.ops:
             target = op.put.session if op.HasField("put") else op.ListFields()[0][1]
             target.group, target.epoch = self.group, self.epoch
-        try:
+        with self._reporting_fenced():
             return (yield from self._writer.write(request, deadline))
+
+    @contextlib.contextmanager
+    def _reporting_fenced(self) -> Iterator[None]:
+        try:
+            yield
         except Fenced as error:
             if self._on_fenced:
                 self._on_fenced(error)
@@ -90,14 +96,16 @@ class SessionOperations:
         trim_before: int = 0,
         ttl: Duration | None = None,
         owner: str = "",
+        labels: Mapping[str, str] | None = None,
         timeout: Duration | None = None,
     ) -> Steps[int]:
         """Appends at `offset` and returns the new end offset.
 
         Offset 0 creates the session, with `ttl`. Repeating an append succeeds and changes nothing; any other offset
-        but the end raises Conflict. `trim_before` drops the bytes before that offset.
+        but the end raises Conflict. `trim_before` drops the bytes before that offset. `labels` are added to those of
+        the session, which requires feature level 5.
         """
-        batch = Batch().append(id, data, offset=offset, trim_before=trim_before, ttl=ttl, owner=owner)
+        batch = Batch().append(id, data, offset=offset, trim_before=trim_before, ttl=ttl, owner=owner, labels=labels)
         return (yield from self._commit(batch, timeout=timeout))[0].end_offset
 
     def _delete(self, id: ID, *, if_revision: int | None = None, timeout: Duration | None = None) -> Steps[bool]:
@@ -105,18 +113,48 @@ class SessionOperations:
         batch = Batch().delete(id, if_revision=if_revision)
         return (yield from self._commit(batch, timeout=timeout))[0].deleted
 
+    def _delete_prefix(self, prefix: str, *, timeout: Duration | None = None) -> Steps[int]:
+        """Deletes the sessions whose IDs start with `prefix`, which must not be empty, and returns their number.
+
+        It is not atomic: after an error some may be gone, and it can be repeated. The timeout applies to each part,
+        and the number lacks a part whose response was lost.
+        """
+        request = pb.DeletePrefixRequest(group=self.group, prefix=prefix, epoch=self.epoch, paged=True)
+        deleted = 0
+        while True:
+            deadline = deadline_in(timeout, self._timeout)
+            with self._reporting_fenced():
+                part = yield from self._pool.call(
+                    "SessionService/DeletePrefix", request, pb.DeletePrefixResponse, deadline
+                )
+            deleted += part.deleted
+            if not part.next_page_token:
+                return deleted
+            request.page_token = part.next_page_token
+
     def _touch(self, id: ID, *, ttl: Duration | None = None, timeout: Duration | None = None) -> Steps[int]:
         """Restarts a session's TTL, optionally with a new length, and returns its revision."""
         batch = Batch().touch(id, ttl=ttl)
         return (yield from self._commit(batch, timeout=timeout))[0].revision
 
-    def _get(self, id: ID, *, local: bool = False, timeout: Duration | None = None) -> Steps[Session | None]:
-        """Returns a session, or None. A `local` read works without a quorum but may be stale."""
-        session = yield from self._fetch(to_id(id), deadline_in(timeout, self._timeout), local)
-        return to_session(session) if session else None
+    def _get(
+        self, id: ID, *, offset: int = 0, local: bool = False, timeout: Duration | None = None
+    ) -> Steps[Session | None]:
+        """Returns a session, or None. A `local` read works without a quorum but may be stale.
 
-    def _fetch(self, id: str, deadline: float, local: bool = False) -> Steps[pb.Session | None]:
-        request = pb.GetRequest(group=self.group, id=id, level=_level(local))
+        The value leaves out the bytes before `offset`, and `base_offset` says where it begins.
+        """
+        session = yield from self._fetch(to_id(id), deadline_in(timeout, self._timeout), local, offset)
+        if not session:
+            return None
+        if offset > session.base_offset:  # a node may ignore the offset
+            skip = min(offset - session.base_offset, len(session.value))
+            session.value = session.value[skip:]
+            session.base_offset += skip
+        return to_session(session)
+
+    def _fetch(self, id: str, deadline: float, local: bool = False, offset: int = 0) -> Steps[pb.Session | None]:
+        request = pb.GetRequest(group=self.group, id=id, level=_level(local), offset=offset)
         try:
             reply = yield from self._pool.call(
                 "SessionService/Get", request, pb.GetResponse, deadline, needs_leader=not local
@@ -126,28 +164,62 @@ class SessionOperations:
         return reply.session
 
     def _list(
-        self, prefix: str = "", *, keys_only: bool = False, local: bool = False, timeout: Duration | None = None
+        self,
+        prefix: str = "",
+        *,
+        labels: Mapping[str, str] | None = None,
+        keys_only: bool = False,
+        local: bool = False,
+        timeout: Duration | None = None,
     ) -> Stream[Session]:
-        """Yields the sessions whose IDs start with `prefix`, in order of ID. The timeout applies to each page."""
-        request = pb.ListRequest(
-            group=self.group, prefix=prefix, page_size=PAGE_SIZE, keys_only=keys_only, level=_level(local)
+        """Yields the sessions whose IDs start with `prefix` and that have all `labels`, in order of ID.
+
+        The timeout applies to each page.
+        """
+        request = pb.FindRequest(
+            group=self.group, prefix=prefix, labels=labels, page_size=PAGE_SIZE, keys_only=keys_only, level=_level(local)
         )
+        # The messages of Find extend those of List, which every node has.
+        method = "SessionService/Find" if labels else "SessionService/List"
         while True:
             deadline = deadline_in(timeout, self._timeout)
-            page = yield from self._pool.call(
-                "SessionService/List", request, pb.ListResponse, deadline, needs_leader=not local
-            )
+            page = yield from self._pool.call(method, request, pb.FindResponse, deadline, needs_leader=not local)
             yield from map(to_session, page.sessions)
             if not page.next_page_token:
                 return
             request.page_token = page.next_page_token
 
-    def _watch(self, prefix: str = "", *, after: int = 0) -> Stream[Change]:
+    def _count(
+        self,
+        prefix: str = "",
+        *,
+        labels: Mapping[str, str] | None = None,
+        local: bool = False,
+        timeout: Duration | None = None,
+    ) -> Steps[Usage]:
+        """Counts the sessions that `list` would yield, and their bytes. The timeout applies to each part."""
+        request = pb.CountRequest(group=self.group, prefix=prefix, labels=labels, level=_level(local), paged=True)
+        total = Usage(0, 0)
+        while True:
+            deadline = deadline_in(timeout, self._timeout)
+            part = yield from self._pool.call(
+                "SessionService/Count", request, pb.CountResponse, deadline, needs_leader=not local
+            )
+            total = Usage(total.sessions + part.sessions, total.bytes + part.bytes)
+            if not part.next_page_token:
+                return total
+            request.page_token = part.next_page_token
+
+    def _watch(
+        self, prefix: str = "", *, after: int = 0, keys_only: bool = False, appends: bool = False
+    ) -> Stream[Change]:
         """Yields the current sessions, or the changes `after` a revision, and then every change in order.
 
         It resumes at another node when one fails. A slow reader may get only the last change of a session.
+        `keys_only` leaves out the values. With `appends`, a change that is `appended` has only the new bytes.
         """
-        cursor = _Cursor(self.group, prefix, after)
+        request = pb.WatchSessionsRequest(group=self.group, prefix=prefix, keys_only=keys_only, appends=appends)
+        cursor = _Cursor(request, after)
         while True:
             try:
                 yield from self._pool.follow(
@@ -161,8 +233,8 @@ class SessionOperations:
 class _Cursor:
     """The position of a session watch across streams."""
 
-    def __init__(self, group: str, prefix: str, after: int) -> None:
-        self._group, self._prefix = group, prefix
+    def __init__(self, request: pb.WatchSessionsRequest, after: int) -> None:
+        self._request = request
         self.after = after
         self.backoff = Backoff()
         self._reader_has_state = after > 0
@@ -172,7 +244,9 @@ class _Cursor:
 
     def start(self) -> pb.WatchSessionsRequest:
         self._resync, self._listed_to = self._reader_has_state and not self.after, 0
-        return pb.WatchSessionsRequest(group=self._group, prefix=self._prefix, after_revision=self.after)
+        request = pb.WatchSessionsRequest(after_revision=self.after)
+        request.MergeFrom(self._request)
+        return request
 
     def handle(self, response: pb.WatchSessionsResponse) -> Stream[Change]:
         if self._resync:
@@ -184,7 +258,16 @@ class _Cursor:
             else:
                 self._listed_to = max(self._listed_to, event.revision)
             self._reader_has_state = True
-            yield Change(to_session(event.session), event.deleted, event.expired, revision=self.after)
+            if self._request.keys_only:  # a node may ignore that
+                event.session.ClearField("value")
+            yield Change(
+                to_session(event.session),
+                event.deleted,
+                event.expired,
+                revision=self.after,
+                appended=event.appended,
+                trim_before=event.trim_before,
+            )
         if self._advance(response.revision):
             yield Change(revision=self.after)
 

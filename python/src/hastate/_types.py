@@ -74,6 +74,18 @@ class Change:
     """Changes were missed. Drop cached state: the current sessions follow."""
     revision: int = 0
     """Another watch can resume after this revision. It is 0 while the current sessions are listed."""
+    appended: bool = False
+    """The session's value continues that of its last change. Otherwise it is whole, and replaces what came before."""
+    trim_before: int = 0
+    """With `appended`: the session no longer keeps the bytes before this offset."""
+
+
+@dataclass(frozen=True)
+class Usage:
+    """The number of some sessions, and their stored size as a quota counts it."""
+
+    sessions: int
+    bytes: int
 
 
 def to_model(ref: common_pb2.ModelRef) -> Model | None:
