@@ -43,6 +43,8 @@ func (m mapKV) ReadSession(n uint32) *pb.Session {
 	return x
 }
 
+func (m mapKV) SessionBytes(n uint32) int { return state.SessionBytes(m.ReadSession(n)) }
+
 func (m mapKV) SetSession(n uint32, key string, x *pb.Session) {
 	m.index.write(n, key, x)
 	if x == nil {

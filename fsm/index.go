@@ -8,6 +8,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -32,6 +33,9 @@ type entry struct {
 	// place is that of the last flush that ended. Only the flusher changes it, under the
 	// Machine's lock, and reads it without.
 	place
+	// labels and size are those of the session as it is now. size is its state.SessionBytes.
+	labels labelFilter
+	size   uint32
 	// above is where the two layers have the session, from 1 on, by side.
 	above [2]uint32
 	// next is, of a free entry, the number of another one.
@@ -164,6 +168,9 @@ func (x *index) write(n uint32, key string, s *pb.Session) uint32 {
 		n = x.add(key)
 	}
 	x.set(n, headOf(s), s.GetTtlMs() != 0)
+	e := x.at(n)
+	e.labels = x.filterOf(s.GetLabels())
+	e.size = uint32(state.SessionBytes(s)) //nolint:gosec // a session is far smaller
 	return n
 }
 

@@ -5,8 +5,6 @@ package fsm
 import (
 	"fmt"
 	"testing"
-
-	"github.com/hastate/hastate/internal/state"
 )
 
 // TestSessions_AreReadWhileOthersWrite: a page is of the moment at which it was chosen, although
@@ -27,8 +25,7 @@ func TestSessions_AreReadWhileOthersWrite(t *testing.T) {
 		must(t, m, put("g", fmt.Sprintf("s%02d", i), "above it"))
 	}
 	revision := m.Revision()
-	prefix := state.PairKey("g", "")
-	c, err := m.choose(prefix, prefix, count)
+	c, err := m.choose(SessionQuery{Group: "g", Limit: count})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -3,8 +3,8 @@
 package fsm
 
 import (
-	"bytes"
 	"fmt"
+	"strings"
 
 	"github.com/hastate/hastate/internal/state"
 )
@@ -13,15 +13,19 @@ import (
 // written.
 type loader struct {
 	index *index
-	// live is how many bytes of records count.
-	live int64
-	// counted is how many sessions each group has, but for the uncounted ones of group: the next
-	// record is mostly of that, too.
-	counted   map[string]int
-	group     string
-	uncounted int
+	// counted is what each group has. last is the entry of group: the next record is mostly of that,
+	// too.
+	counted map[string]*groupCount
+	group   string
+	last    *groupCount
 	// heads is room for those of one block.
 	heads []foundHead
+}
+
+type groupCount struct {
+	sessions int
+	// bytes is the size of their records.
+	bytes int64
 }
 
 // block notes a block of some size of which tail are the last bytes. It keeps nothing of them.
@@ -51,39 +55,44 @@ func (l *loader) record(f *foundHead) {
 	case f.revision == 0 && n == 0:
 		return
 	case f.revision == 0:
-		l.live -= int64(x.at(n).bytes)
-		l.count(f.key, -1)
+		l.count(f.key, -1, -int64(x.at(n).bytes))
 		x.unset(n)
 		x.at(n).place = place{}
 		x.drop(n)
 		return
 	case n == 0:
 		n = x.addHashed(hash, x.names.add(key))
-		l.count(f.key, 1)
+		l.count(f.key, 1, 0)
 	}
-	l.live += int64(f.bytes) - int64(x.at(n).bytes)
+	e := x.at(n)
+	l.count(f.key, 0, int64(f.bytes)-int64(e.bytes))
 	x.set(n, f.head, f.mortal)
-	x.at(n).place = f.place
+	e.place = f.place
+	e.size = f.bytes
+	e.labels = unreadLabels
 }
 
-func (l *loader) count(key []byte, sessions int) {
-	if n := len(l.group); len(key) <= n || key[n] != 0 || string(key[:n]) != l.group {
-		group, _, _ := bytes.Cut(key, []byte{0})
-		l.counted[l.group] += l.uncounted
-		l.group = string(group)
-		l.uncounted = 0
+func (l *loader) count(key []byte, sessions int, bytes int64) {
+	if n := len(l.group); l.last == nil || len(key) <= n || key[n] != 0 || string(key[:n]) != l.group {
+		l.group, _, _ = strings.Cut(string(key), "\x00")
+		if l.counted[l.group] == nil {
+			l.counted[l.group] = &groupCount{}
+		}
+		l.last = l.counted[l.group]
 	}
-	l.uncounted += sessions
+	l.last.sessions += sessions
+	l.last.bytes += bytes
 }
 
 // end counts the sessions, and returns how many bytes count in the file.
 func (l *loader) end(c *state.Counts) (live int64) {
-	l.counted[l.group] += l.uncounted
 	for group, n := range l.counted {
-		if n != 0 {
-			c.Tables[state.TableSessions] += n
-			c.Sessions[group] = n
+		if n.sessions != 0 {
+			c.Tables[state.TableSessions] += n.sessions
+			c.Sessions[group] = n.sessions
+			c.Bytes[group] = n.bytes
+			live += n.bytes
 		}
 	}
-	return l.live
+	return live
 }

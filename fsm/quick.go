@@ -28,7 +28,7 @@ type readBlocks struct {
 const foresight = 8
 
 func newReadBlocks(next uint64) *readBlocks {
-	return &readBlocks{next: next, sessions: loader{index: newIndex(), counted: map[string]int{}}}
+	return &readBlocks{next: next, sessions: loader{index: newIndex(), counted: map[string]*groupCount{}}}
 }
 
 // counts reports whether a block counts: a flush that did not end has left the others.

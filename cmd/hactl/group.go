@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"strconv"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
@@ -22,7 +23,7 @@ func (a *app) groupCmd() *cobra.Command {
 func (a *app) groupListCmd() *cobra.Command {
 	var local bool
 	cmd := &cobra.Command{
-		Use: "list", Short: "List the groups", Args: cobra.NoArgs,
+		Use: "list", Short: "List the groups, with their sessions and bytes", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			resp, old, err := read(a, cmd, local,
 				func(
@@ -38,6 +39,7 @@ func (a *app) groupListCmd() *cobra.Command {
 			return cmp.Or(
 				a.print(resp, func(t table) {
 					groupsTable(t, resp.GetGroups(), resp.GetPrimaries(), resp.GetDrains())
+					usageTable(t, resp)
 				}),
 				old,
 			)
@@ -45,6 +47,25 @@ func (a *app) groupListCmd() *cobra.Command {
 	}
 	cmd.Flags().BoolVar(&local, "local", false, "read from one node without a quorum; the result may be stale")
 	return cmd
+}
+
+// usageTable also has the groups that have only sessions. It is left out if the node does not
+// report usage.
+func usageTable(t table, resp *pb.ListGroupsResponse) {
+	if len(resp.GetSessionUsage()) == 0 {
+		return
+	}
+	quotas := map[string]string{}
+	for _, g := range resp.GetGroups() {
+		if quota := g.GetPolicy().GetSessionQuotaBytes(); quota != 0 {
+			quotas[g.GetName()] = strconv.FormatUint(quota, 10)
+		}
+	}
+	t.line("")
+	t.head("GROUP", "SESSIONS", "BYTES", "QUOTA")
+	for _, usage := range resp.GetSessionUsage() {
+		t.row(usage.GetGroup(), usage.GetSessions(), usage.GetBytes(), quotas[usage.GetGroup()])
+	}
 }
 
 func (a *app) groupShowCmd() *cobra.Command {
@@ -105,6 +126,9 @@ func policyTable(t table, p *pb.GroupPolicy) {
 	)
 	if p.GetOffSiteFailover() {
 		t.line("off-site failover is allowed")
+	}
+	if quota := p.GetSessionQuotaBytes(); quota != 0 {
+		t.line("sessions may take up to %d bytes", quota)
 	}
 }
 

@@ -26,6 +26,7 @@ type groupSettings struct {
 	promote      time.Duration
 	maxFailovers uint32
 	valueBytes   uint32
+	quotaBytes   uint64
 	maxLag       uint64
 	zone         string
 	model        string
@@ -37,7 +38,7 @@ type groupSettings struct {
 // policyFlags are those that change the policy.
 var policyFlags = []string{
 	"lease", "calm", "drain", "promote-timeout", "max-failovers", "max-lag", "preferred-zone", "off-site-failover",
-	"session-value-bytes",
+	"session-value-bytes", "session-quota",
 }
 
 func (a *app) groupSetCmd() *cobra.Command {
@@ -73,6 +74,8 @@ serving group to another model, use 'hactl rollout start'.`,
 		"let automatic failover choose replicas in a zone without voters when no other instance is ready (undo: "+
 			"--off-site-failover=false)")
 	f.Uint32Var(&s.valueBytes, "session-value-bytes", 0, "maximum `size` of a session value (0: 64KiB; at most 512KiB)")
+	f.Uint64Var(&s.quotaBytes, "session-quota", 0,
+		"maximum `size` of the group's sessions together; deletes and shrinking writes always pass (0: no quota)")
 	f.StringVar(&s.model, "model", "",
 		"model that the primary must have, `NAME:VERSION`, or NAME@ALIAS: "+
 			"an alias is resolved once, and later changes to it have no effect")
@@ -199,6 +202,9 @@ func (s groupSettings) change(flags *pflag.FlagSet, p *pb.GroupPolicy) error {
 				usagef("--session-value-bytes %d is above %d", s.valueBytes, hastate.MaxSessionValueBytes))
 		}
 		p.SessionValueBytes = s.valueBytes
+	}
+	if flags.Changed("session-quota") {
+		p.SessionQuotaBytes = s.quotaBytes
 	}
 	if flags.Changed("max-failovers") {
 		p.MaxFailovers = s.maxFailovers

@@ -155,7 +155,7 @@ func (s *busyStream) Send(m *pb.WatchSessionsResponse) error {
 // TestWatchSessions_OfABusyGroup: as TestSharedWatch_OfABusyGroup.
 func TestWatchSessions_OfABusyGroup(t *testing.T) {
 	b := newBusy(t, 450)
-	r, err := b.services.readSessions(&pb.WatchSessionsRequest{}, nil)
+	r, err := b.services.readSessions(&pb.WatchSessionsRequest{}, nil, new(int))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -24,7 +24,9 @@ func TestAddBackupSettings(t *testing.T) {
 		"leader has not said": {map[string]bool{"voter": true}, 0, 0},
 	} {
 		res := &pb.StatusResponse{LeaderId: "leader", Members: []*pb.Member{
-			{NodeId: "leader", Role: voter}, {NodeId: "voter", Role: voter}, {NodeId: "replica", Role: replica},
+			{NodeId: "leader", Role: voter},
+			{NodeId: "voter", Role: voter},
+			{NodeId: "replica", Role: replica},
 			{NodeId: "far", Role: replica},
 		}}
 		problems := addBackupSettings(res, tc.configured, eligibility.OffSite{"far": "west"})

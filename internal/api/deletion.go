@@ -42,6 +42,9 @@ func (x *groupServer) DeleteGroup(ctx context.Context, req *pb.DeleteGroupReques
 
 func (x *groupServer) deleteGroup(ctx context.Context, req *pb.DeleteGroupRequest) (*pb.DeleteGroupResponse, error) {
 	g, _, err := x.s.group(ctx, req.GetGroup(), pb.ReadLevel_READ_LEVEL_UNSPECIFIED)
+	if errors.Is(err, hastate.ErrNotFound) && x.s.cfg.State.SessionUsage(req.GetGroup()).GetSessions() > 0 {
+		return x.deleteBareGroup(ctx, req)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -77,6 +80,23 @@ func (x *groupServer) deleteGroup(ctx context.Context, req *pb.DeleteGroupReques
 		g.GetName(),
 	)
 	if err != nil {
+		return nil, err
+	}
+	return &pb.DeleteGroupResponse{}, nil
+}
+
+// deleteBareGroup deletes a group that has no record, only sessions.
+func (x *groupServer) deleteBareGroup(
+	ctx context.Context,
+	req *pb.DeleteGroupRequest,
+) (*pb.DeleteGroupResponse, error) {
+	if err := x.s.withoutSessions(req.GetGroup(), req.GetSessions()); err != nil {
+		return nil, err
+	}
+	if !req.GetSessions() { // they have gone meanwhile
+		return nil, noGroup(req.GetGroup())
+	}
+	if err := x.s.deleteSessions(ctx, req.GetGroup()); err != nil {
 		return nil, err
 	}
 	return &pb.DeleteGroupResponse{}, nil
@@ -151,23 +171,12 @@ func (s *Services) withoutSessions(group string, deleteThem bool) error {
 // deleteSessions goes through the sessions of a group once. Those that are written meanwhile may
 // stay.
 func (s *Services) deleteSessions(ctx context.Context, group string) error {
-	q := (SessionQuery{Group: group, Limit: hastate.MaxBatchOps, KeysOnly: true})
+	q := SessionQuery{Group: group}
 	for {
-		page, err := s.cfg.State.Sessions(q)
-		if err != nil || len(page.Sessions) == 0 {
+		_, next, err := s.deleteBatch(ctx, q, 0)
+		if err != nil || next == "" {
 			return err
 		}
-		ops := make([]*pb.SessionOp, len(page.Sessions))
-		for i, found := range page.Sessions {
-			ops[i] = &pb.SessionOp{Op: &pb.SessionOp_Delete{Delete: &pb.DeleteRequest{Group: group, Id: found.GetId()}}}
-		}
-		_, err = s.propose(ctx, &pb.Command{Op: &pb.Command_Sessions{Sessions: &pb.SessionOps{Ops: ops}}}, group, 0)
-		if err != nil {
-			return fmt.Errorf("delete the sessions of group %q: %w", group, err)
-		}
-		if page.Next == "" {
-			return nil
-		}
-		q.After = page.Next
+		q.After = next
 	}
 }

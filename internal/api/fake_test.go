@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/fsm"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -287,4 +288,15 @@ func (x *fakeFeed) Next(ctx context.Context) ([]Event, error) {
 		case <-changed:
 		}
 	}
+}
+
+// The fake counts nothing: tests of counts use a real machine.
+func (f *fakeState) SessionGroups() []string { return nil }
+
+func (f *fakeState) SessionUsage(group string) *pb.SessionUsage {
+	return &pb.SessionUsage{Group: group}
+}
+
+func (f *fakeState) CountSessions(SessionQuery) (fsm.SessionTally, error) {
+	return fsm.SessionTally{}, nil
 }

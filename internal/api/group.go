@@ -84,7 +84,21 @@ func (x *groupServer) ListGroups(ctx context.Context, req *pb.ListGroupsRequest)
 	groups := x.s.cfg.State.Groups()
 	return &pb.ListGroupsResponse{
 		Groups: groups, Instances: x.s.instances("", members), Primaries: x.s.primariesOf(groups), Drains: drains,
+		SessionUsage: x.s.sessionUsage(groups),
 	}, nil
+}
+
+// sessionUsage has an entry for each of the groups, and for each name that has only sessions.
+func (s *Services) sessionUsage(groups []*pb.Group) (usage []*pb.SessionUsage) {
+	names := s.cfg.State.SessionGroups()
+	for _, g := range groups {
+		names = append(names, g.GetName())
+	}
+	slices.Sort(names)
+	for _, name := range slices.Compact(names) {
+		usage = append(usage, s.cfg.State.SessionUsage(name))
+	}
+	return usage
 }
 
 func (x *groupServer) Configure(ctx context.Context, req *pb.ConfigureRequest) (*pb.ConfigureResponse, error) {

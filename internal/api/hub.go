@@ -113,16 +113,19 @@ func (e *ear) take() map[*topic]struct{} {
 
 // notice is one change of a session.
 type notice struct {
-	event  *pb.SessionEvent
-	encode func() (rpc.SharedMessage, error) // once for all
+	event *pb.SessionEvent
+	// extends is as in Event.
+	extends uint64
+	encode  func() (rpc.SharedMessage, error) // once for all
 }
 
 // newNotice is for those who share its message, if encode is not nil.
-func newNotice(e *pb.SessionEvent, encode encoder) *notice {
-	if encode == nil {
-		return &notice{event: e}
+func newNotice(e *Event, encode encoder) *notice {
+	n := &notice{event: e.Session, extends: e.Extends}
+	if encode != nil {
+		n.encode = sync.OnceValues(func() (rpc.SharedMessage, error) { return encode(n.event) })
 	}
-	return &notice{event: e, encode: sync.OnceValues(func() (rpc.SharedMessage, error) { return encode(e) })}
+	return n
 }
 
 // enter returns the hub with one more reader.
@@ -232,7 +235,7 @@ func (h *hub) hand(events []Event, encode encoder, keep int) {
 		if s == nil || h.lengths[s.GetGroup()] == nil {
 			continue
 		}
-		n := newNotice(e.Session, encode)
+		n := newNotice(&e, encode)
 		bytes := eventCost(e.Session)
 		for length := range h.lengths[s.GetGroup()] {
 			if length > len(s.GetId()) {

@@ -119,7 +119,7 @@ func (p *pipeline) found(r pipelineRead, local *freshness) {
 	}
 	room := newBuffer()
 	defer room.free()
-	session, ok, err := p.s.cfg.State.AppendSession(room.bytes, r.get.GetGroup(), r.get.GetId())
+	session, ok, err := p.s.appendFound(room.bytes, r.get)
 	if err == nil && !ok {
 		err = noSession(r.get)
 	}
@@ -129,4 +129,17 @@ func (p *pipeline) found(r pipelineRead, local *freshness) {
 	}
 	room.bytes = session
 	p.reply(r.size, wire.BeginFound(make([]byte, 0, shortReply), r.id, p.s.staleness(local), len(session)), session)
+}
+
+// appendFound appends to b what a get asks for, encoded.
+func (s *Services) appendFound(b []byte, get *pb.GetRequest) (_ []byte, found bool, err error) {
+	if get.GetOffset() == 0 {
+		return s.cfg.State.AppendSession(b, get.GetGroup(), get.GetId())
+	}
+	session, found, err := s.cfg.State.Session(get.GetGroup(), get.GetId())
+	if !found {
+		return b, false, err
+	}
+	b, err = wire.AppendSessionFields(b, fromOffset(session, get.GetOffset()))
+	return b, true, err
 }

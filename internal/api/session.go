@@ -4,17 +4,10 @@ package api
 
 import (
 	"context"
-	"encoding/base64"
-
-	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
-
-// pageBytes is about how much one page of a list carries; it leaves room for one
-// more value below the bound on a message.
-const pageBytes = 2 << 20
 
 type sessionServer struct {
 	pb.UnimplementedSessionServiceServer
@@ -155,63 +148,9 @@ func (x *sessionServer) Get(ctx context.Context, req *pb.GetRequest) (*pb.GetRes
 	if !ok {
 		return nil, noSession(req)
 	}
-	return &pb.GetResponse{Session: session, Staleness: x.s.staleness(local)}, nil
+	return &pb.GetResponse{Session: fromOffset(session, req.GetOffset()), Staleness: x.s.staleness(local)}, nil
 }
 
 func noSession(req *pb.GetRequest) error {
 	return notFound("session %q of group %q", req.GetId(), req.GetGroup())
-}
-
-func (x *sessionServer) List(ctx context.Context, req *pb.ListRequest) (*pb.ListResponse, error) {
-	group, err := groupName(req.GetGroup())
-	if err = first(err, checkText("prefix", req.GetPrefix(), hastate.MaxSessionIDBytes)); err != nil {
-		return nil, err
-	}
-	want := int(req.GetPageSize())
-	switch {
-	case want == 0:
-		want = defaultPage
-	case want > maxPage:
-		return nil, &hastate.LimitError{Limit: "page_size", Maximum: maxPage, Actual: uint64(want)}
-	}
-	after, err := pageAfter(req.GetPageToken())
-	if err != nil {
-		return nil, err
-	}
-	if _, err := x.s.read(ctx, req.GetLevel()); err != nil {
-		return nil, err
-	}
-	q := SessionQuery{Group: group, Prefix: req.GetPrefix(), After: after, Limit: want, KeysOnly: req.GetKeysOnly()}
-	sessions, next, err := x.s.page(q)
-	if err != nil {
-		return nil, err
-	}
-	return &pb.ListResponse{Sessions: sessions, NextPageToken: pageToken(next)}, nil
-}
-
-// page reads up to q.Limit sessions, fewer if they are large. next is the After
-// of the next page.
-func (s *Services) page(q SessionQuery) (sessions []*pb.Session, next string, err error) {
-	page, err := s.cfg.State.Sessions(q)
-	if err != nil {
-		return nil, "", err
-	}
-	size := 0
-	for i, one := range page.Sessions {
-		size += proto.Size(one)
-		if size > pageBytes && i > 0 {
-			return page.Sessions[:i], page.Sessions[i-1].GetId(), nil
-		}
-	}
-	return page.Sessions, page.Next, nil
-}
-
-func pageToken(after string) string { return base64.RawURLEncoding.EncodeToString([]byte(after)) }
-
-func pageAfter(token string) (string, error) {
-	id, err := base64.RawURLEncoding.DecodeString(token)
-	if err != nil || len(id) > hastate.MaxSessionIDBytes {
-		return "", invalid("page_token was not returned by a list request")
-	}
-	return string(id), nil
 }

@@ -28,20 +28,29 @@ type sessionReader struct {
 	// reached, up to listedTo: older changes of them are past.
 	listed   map[string]uint64
 	listedTo uint64
+	// tails is set if the watch wants only appended bytes.
+	tails *tails
 }
 
-// readSessions begins what a request asks for. by is as for subscribe.
-func (s *Services) readSessions(req *pb.WatchSessionsRequest, by *ear) (*sessionReader, error) {
+// readSessions begins what a request asks for. by is as for subscribe. streamTails counts the
+// tails of all watches of the stream.
+func (s *Services) readSessions(req *pb.WatchSessionsRequest, by *ear, streamTails *int) (*sessionReader, error) {
 	group, err := groupName(req.GetGroup())
 	if err = first(err, checkText("prefix", req.GetPrefix(), hastate.MaxSessionIDBytes)); err != nil {
 		return nil, err
+	}
+	if req.GetKeysOnly() && req.GetAppends() {
+		return nil, invalid("keys_only and appends are mutually exclusive")
 	}
 	if err := s.inTouch(); err != nil {
 		return nil, err
 	}
 	r := &sessionReader{
-		s: s, query: SessionQuery{Group: group, Prefix: req.GetPrefix(), Limit: maxPage},
+		s: s, query: SessionQuery{Group: group, Prefix: req.GetPrefix(), Limit: maxPage, KeysOnly: req.GetKeysOnly()},
 		began: req.GetAfterRevision(), listing: req.GetAfterRevision() == 0,
+	}
+	if req.GetAppends() {
+		r.tails = &tails{byID: map[string]tail{}, total: streamTails}
 	}
 	if r.listing {
 		r.began = s.cfg.State.Revision()
@@ -50,7 +59,24 @@ func (s *Services) readSessions(req *pb.WatchSessionsRequest, by *ear) (*session
 	return r, err
 }
 
-func (r *sessionReader) close() { r.changes.close() }
+func (r *sessionReader) close() {
+	r.changes.close()
+	r.tails.close()
+}
+
+// wantsWhole reports whether the watch is sent events as they are.
+func (r *sessionReader) wantsWhole() bool { return !r.query.KeysOnly && r.tails == nil }
+
+// sending returns the form of an event. It must be called once for each that is sent, in order.
+func (r *sessionReader) sending(e *pb.SessionEvent) form {
+	switch {
+	case e.GetDeleted():
+		return form{}
+	case r.query.KeysOnly:
+		return form{keysOnly: len(e.GetSession().GetValue()) > 0}
+	}
+	return r.tails.sending(e)
+}
 
 // late reports whether changes have to be kept for later.
 func (r *sessionReader) late() bool { return r.listing || !r.later.empty() }
@@ -58,6 +84,7 @@ func (r *sessionReader) late() bool { return r.listing || !r.later.empty() }
 // keep takes up changes for later. Those of sessions that were not listed yet are dropped: the
 // next page is read after them.
 func (r *sessionReader) keep(notices []*notice) {
+	r.tails.follow(notices)
 	for _, n := range notices {
 		id := n.event.GetSession().GetId()
 		if (!r.listing || id <= r.query.After) && n.event.GetRevision() > r.listed[id] {
@@ -133,6 +160,7 @@ func (r *sessionReader) page(room int64) ([]*pb.SessionEvent, error) {
 
 // merge keeps the last change of each session, in order of revision.
 func (r *sessionReader) merge(notices []*notice) []*pb.SessionEvent {
+	r.tails.follow(notices)
 	if len(notices) == 1 && len(r.listed) == 0 {
 		return []*pb.SessionEvent{notices[0].event}
 	}

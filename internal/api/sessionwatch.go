@@ -31,7 +31,7 @@ func (x *sessionServer) WatchSessions(
 	req *pb.WatchSessionsRequest,
 	stream pb.SessionService_WatchSessionsServer,
 ) error {
-	r, err := x.s.readSessions(req, nil)
+	r, err := x.s.readSessions(req, nil, new(int))
 	if err != nil {
 		return err
 	}
@@ -62,7 +62,7 @@ func (w *sessionWatch) list(ctx context.Context) error {
 			return err
 		}
 		if len(events) > 0 {
-			if err := w.stream.Send(&pb.WatchSessionsResponse{Events: events}); err != nil {
+			if err := w.stream.Send(&pb.WatchSessionsResponse{Events: w.formed(events)}); err != nil {
 				return err
 			}
 		}
@@ -132,7 +132,7 @@ func (w *sessionWatch) run(ctx context.Context) error {
 // tell sends what is new, or how far the stream is. told is up to which revision the client
 // knows that it is complete, before and after.
 func (w *sessionWatch) tell(notices []*notice, told uint64) (uint64, error) {
-	if len(notices) == 1 && len(w.listed) == 0 {
+	if len(notices) == 1 && len(w.listed) == 0 && w.wantsWhole() {
 		return notices[0].event.GetRevision(), w.sendOne(notices[0])
 	}
 	seen := w.changes.seen
@@ -162,9 +162,18 @@ func (s *Services) encodeEvent(e *pb.SessionEvent) (rpc.SharedMessage, error) {
 	return rpc.EncodeOnce(res)
 }
 
+// formed replaces events that are about to be sent with their forms for this watch.
+func (w *sessionWatch) formed(events []*pb.SessionEvent) []*pb.SessionEvent {
+	for i, e := range events {
+		events[i] = w.sending(e).of(e)
+	}
+	return events
+}
+
 // send sends events in messages of bounded size. Each message is complete up to
 // its last event; the last one up to revision.
 func (w *sessionWatch) send(events []*pb.SessionEvent, revision uint64) error {
+	events = w.formed(events)
 	for len(events) > 0 {
 		n, size := 0, 0
 		for n < len(events) && (n == 0 || size < maxEventBytes) {

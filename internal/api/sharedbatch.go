@@ -28,17 +28,22 @@ func eventCost(e *pb.SessionEvent) int64 { return int64(max(proto.Size(e), minEv
 type sharedBatch struct {
 	// current are current sessions, and where they end.
 	current []*pb.SharedWatchNotice
-	// changes are by the event, which all watches of a change have in common.
-	changes map[*pb.SessionEvent]*pb.SharedWatchNotice
+	// changes are by the event, which all watches of a change have in common, and its form.
+	changes map[formedEvent]*pb.SharedWatchNotice
 	// reached are by the revision.
 	reached map[uint64]*pb.SharedWatchNotice
 	ended   []*pb.SharedWatchNotice
 	size    int64
 }
 
+type formedEvent struct {
+	event *pb.SessionEvent
+	form  form
+}
+
 func newSharedBatch() *sharedBatch {
 	return &sharedBatch{
-		changes: make(map[*pb.SessionEvent]*pb.SharedWatchNotice),
+		changes: make(map[formedEvent]*pb.SharedWatchNotice),
 		reached: make(map[uint64]*pb.SharedWatchNotice),
 	}
 }
@@ -61,12 +66,14 @@ func (b *sharedBatch) begin(id, revision uint64) {
 }
 
 // change tells a watch of a change. It returns what that takes of its window.
-func (b *sharedBatch) change(id uint64, e *pb.SessionEvent) int64 {
-	n := b.changes[e]
+func (b *sharedBatch) change(id uint64, e *pb.SessionEvent, f form) int64 {
+	key := formedEvent{e, f}
+	n := b.changes[key]
 	if n == nil {
-		cost := eventCost(e)
-		n = &pb.SharedWatchNotice{Event: e, Bytes: uint64(cost), Revision: e.GetRevision()}
-		b.changes[e] = n
+		sent := f.of(e)
+		cost := eventCost(sent)
+		n = &pb.SharedWatchNotice{Event: sent, Bytes: uint64(cost), Revision: e.GetRevision()}
+		b.changes[key] = n
 		b.size += cost
 	}
 	n.Ids = append(n.Ids, id)

@@ -44,7 +44,7 @@ func (m *sharedMember) tell(b *sharedBatch) (next int, err error) {
 	if m.listing {
 		events, err := m.page(m.window)
 		for _, e := range events {
-			m.window -= b.list(m.id, e)
+			m.window -= b.list(m.id, m.sending(e).of(e))
 		}
 		return hasMore, err
 	}
@@ -57,7 +57,7 @@ func (m *sharedMember) tell(b *sharedBatch) (next int, err error) {
 	if m.late() {
 		events, err := m.kept(min(m.window, maxEventBytes))
 		for _, e := range events {
-			m.window -= b.change(m.id, e)
+			m.window -= b.change(m.id, e, m.sending(e))
 			m.told = e.GetRevision()
 		}
 		return hasMore, err
@@ -85,7 +85,7 @@ func (m *sharedMember) change(b *sharedBatch, events []*pb.SessionEvent) (all bo
 			m.changes.seen = m.told
 			return false
 		}
-		m.window -= b.change(m.id, e)
+		m.window -= b.change(m.id, e, m.sending(e))
 		m.told = e.GetRevision()
 	}
 	m.forget()

@@ -50,6 +50,8 @@ type sharedWatch struct {
 	late []*sharedMember
 	// maxLater is maxLaterChanges.
 	maxLater int
+	// tails counts the tails of all watches.
+	tails int
 }
 
 // sharedRequest is a message of the client, or why there are no more.
@@ -205,7 +207,7 @@ func (w *sharedWatch) begin(begin *pb.SharedWatchBegin) error {
 	if err := w.groups.Allow(req.GetGroup()); err != nil {
 		return err
 	}
-	r, err := w.s.readSessions(req, w.ear)
+	r, err := w.s.readSessions(req, w.ear, &w.tails)
 	if err != nil {
 		return err
 	}

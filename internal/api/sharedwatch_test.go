@@ -384,9 +384,9 @@ func TestSharedBatch_InOrderForEach(t *testing.T) {
 		events[r] = &pb.SessionEvent{Revision: r}
 	}
 	b.begin(2, 4)
-	b.change(1, events[7])
+	b.change(1, events[7], form{})
 	for _, r := range []uint64{5, 6, 7} {
-		b.change(2, events[r])
+		b.change(2, events[r], form{})
 	}
 	b.reach(3, 6)
 	b.end(2, hastate.ErrInvalid)

@@ -134,7 +134,7 @@ func (s *subscription) read(ctx context.Context) (notices []*notice, err error) 
 	}
 	for _, e := range events {
 		if s.topic.name.has(e) {
-			notices = append(notices, newNotice(e.Session, s.hubs.encode))
+			notices = append(notices, newNotice(&e, s.hubs.encode))
 		}
 		s.seen = e.Revision
 	}

@@ -116,7 +116,7 @@ func checkOp(op *pb.SessionOp) (group string, epoch uint64, err error) {
 			err = &hastate.LimitError{Limit: "bytes of data", Maximum: hastate.MaxSessionValueBytes, Actual: uint64(n)}
 		}
 		return a.GetGroup(), a.GetEpoch(), first(err, checkSessionID(a.GetId()),
-			checkText("owner", a.GetOwner(), hastate.MaxTextBytes))
+			checkText("owner", a.GetOwner(), hastate.MaxTextBytes), state.CheckLabels(a.GetLabels()))
 	case *pb.SessionOp_Delete:
 		o.Delete.Request = nil
 		o.Delete.Group, err = groupName(o.Delete.GetGroup())

@@ -32,4 +32,7 @@ type Event struct {
 	Rollout *pb.Rollout
 	// Session is set for changes of sessions.
 	Session *pb.SessionEvent
+	// Extends is the session's revision before an append or a touch, which leave every byte of its
+	// stream at its offset. It is 0 for other changes.
+	Extends uint64
 }

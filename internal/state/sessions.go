@@ -36,6 +36,9 @@ func (s *State) sessionOps(e Env, c *pb.SessionOps) *pb.Result {
 		}
 		res.Sessions = append(res.Sessions, r)
 	}
+	if bad := s.checkQuota(group); bad != nil {
+		return bad
+	}
 	return res
 }
 
@@ -134,7 +137,11 @@ func checkSession(x *pb.Session) *pb.Result {
 		checkText("model digest", x.GetModelDigest(), hastate.MaxTextBytes),
 		checkText("adapter", x.GetAdapter(), hastate.MaxTextBytes),
 		checkMap("pointers", x.GetPointers(), hastate.MaxURIBytes),
-		checkMap("labels", x.GetLabels(), hastate.MaxTextBytes))
+		checkLabels(x.GetLabels()))
+}
+
+func checkLabels(labels map[string]string) *pb.Result {
+	return checkMap("labels", labels, hastate.MaxTextBytes)
 }
 
 func (s *State) putSession(e Env, c *pb.PutRequest) (*pb.SessionOpResult, *pb.Result) {
@@ -164,13 +171,13 @@ func (s *State) putSession(e Env, c *pb.PutRequest) (*pb.SessionOpResult, *pb.Re
 			return nil, bad
 		}
 	}
-	s.storeSession(e, x, cur)
+	s.storeSession(e, x, cur, 0)
 	return &pb.SessionOpResult{Revision: x.GetRevision(), EndOffset: SessionEnd(x)}, nil
 }
 
 // storeSession writes next, which nobody else refers to, in place of cur, which is the zero
-// stamp if there was none.
-func (s *State) storeSession(e Env, next *pb.Session, cur stamp) {
+// stamp if there was none. extends is as in Event.
+func (s *State) storeSession(e Env, next *pb.Session, cur stamp, extends uint64) {
 	next.Revision = s.next()
 	next.CreateRevision = next.Revision
 	if cur.created != 0 {
@@ -181,7 +188,7 @@ func (s *State) storeSession(e Env, next *pb.Session, cur stamp) {
 		next.WrittenAgeMs = s.Age
 	}
 	s.put(TableSessions, s.sessionKey(next.GetGroup(), next.GetId()), next)
-	s.change(e, Event{Session: &pb.SessionEvent{Revision: next.GetRevision(), Session: next}})
+	s.change(e, Event{Session: &pb.SessionEvent{Revision: next.GetRevision(), Session: next}, Extends: extends})
 }
 
 // Remake copies a session but for its value.
@@ -206,7 +213,8 @@ func inPlace(cur *pb.Session, offset uint64, data []byte) bool {
 func checkAppend(c *pb.AppendRequest) *pb.Result {
 	bad := firstBad(
 		checkName("session id", c.GetId(), hastate.MaxSessionIDBytes),
-		checkText("owner", c.GetOwner(), hastate.MaxTextBytes))
+		checkText("owner", c.GetOwner(), hastate.MaxTextBytes),
+		checkLabels(c.GetLabels()))
 	if bad != nil {
 		return bad
 	}
@@ -228,7 +236,9 @@ func (s *State) appendSession(e Env, c *pb.AppendRequest) (*pb.SessionOpResult, 
 	}
 	cur := s.session(c.GetGroup(), c.GetId())
 	end := SessionEnd(cur)
-	if c.GetOffset() != end || (cur != nil && len(c.GetData()) == 0 && c.GetTrimBefore() <= cur.GetBaseOffset()) {
+	labels, relabeled := withLabels(cur.GetLabels(), c.GetLabels())
+	changesNothing := cur != nil && len(c.GetData()) == 0 && c.GetTrimBefore() <= cur.GetBaseOffset() && !relabeled
+	if c.GetOffset() != end || changesNothing {
 		if !inPlace(cur, c.GetOffset(), c.GetData()) {
 			return nil, s.sessionConflict(c.GetGroup(), c.GetId(), "the offset is not the end of the stream")
 		}
@@ -240,14 +250,44 @@ func (s *State) appendSession(e Env, c *pb.AppendRequest) (*pb.SessionOpResult, 
 	if bad := s.checkValue(c.GetGroup(), trim, kept); bad != nil {
 		return nil, bad
 	}
+	if relabeled {
+		if bad := checkLabels(labels); bad != nil {
+			return nil, bad
+		}
+	}
 	if cur == nil {
 		if bad := s.checkRoom(c.GetGroup()); bad != nil {
 			return nil, bad
 		}
 	}
 	next := s.appended(c, cur, trim, kept)
-	s.storeSession(e, next, stampOf(cur))
+	next.Labels = labels
+	s.storeSession(e, next, stampOf(cur), cur.GetRevision())
 	return &pb.SessionOpResult{Revision: next.GetRevision(), EndOffset: SessionEnd(next)}, nil
+}
+
+// withLabels returns labels with more set in them, and whether that is a change. It changes neither.
+func withLabels(labels, more map[string]string) (all map[string]string, changed bool) {
+	if HasLabels(labels, more) {
+		return labels, false
+	}
+	all = make(map[string]string, len(labels)+len(more))
+	for _, source := range []map[string]string{labels, more} {
+		for name, value := range source { //nolint:modernize // package maps would let a random order in
+			all[name] = value
+		}
+	}
+	return all, true
+}
+
+// HasLabels reports whether labels include all wanted ones.
+func HasLabels(labels, wanted map[string]string) bool {
+	for name, value := range wanted {
+		if has, found := labels[name]; !found || has != value {
+			return false
+		}
+	}
+	return true
 }
 
 // appended is the session after the append, with the kept bytes from trim on.
@@ -319,7 +359,7 @@ func (s *State) touchSession(e Env, c *pb.TouchRequest) (*pb.SessionOpResult, *p
 	if c.GetTtlMs() != 0 {
 		next.TtlMs = c.GetTtlMs()
 	}
-	s.storeSession(e, next, stampOf(cur))
+	s.storeSession(e, next, stampOf(cur), cur.GetRevision())
 	return &pb.SessionOpResult{Revision: next.GetRevision(), EndOffset: SessionEnd(next)}, nil
 }
 

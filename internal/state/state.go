@@ -44,6 +44,8 @@ type Store interface {
 	FindSession(key string) (ref uint32, revision, created uint64)
 	// ReadSession reads a session that exists.
 	ReadSession(ref uint32) *pb.Session
+	// SessionBytes is the SessionBytes of a session that exists. It does not read the session.
+	SessionBytes(ref uint32) int
 	// SetSession writes a session, or deletes one that exists if x is nil.
 	SetSession(ref uint32, key string, x *pb.Session)
 }
@@ -62,12 +64,28 @@ type Counts struct {
 	Tables [TableCount]int
 	// Sessions has no entry for a group without any.
 	Sessions map[string]int
+	// Bytes is the SessionBytes of those sessions. It changes when a command has succeeded.
+	Bytes map[string]int64
 	// instances has none either.
 	instances map[string]int
 }
 
 // NewCounts returns the counts of an empty state.
-func NewCounts() Counts { return Counts{Sessions: map[string]int{}, instances: map[string]int{}} }
+func NewCounts() Counts {
+	return Counts{Sessions: map[string]int{}, Bytes: map[string]int64{}, instances: map[string]int{}}
+}
+
+// AddBytes counts d more bytes for the sessions of a group.
+func (c *Counts) AddBytes(group string, d int64) {
+	if d == 0 {
+		return
+	}
+	if sum := c.Bytes[group] + d; sum != 0 {
+		c.Bytes[group] = sum
+	} else {
+		delete(c.Bytes, group)
+	}
+}
 
 // Add counts d more records with this key.
 func (c *Counts) Add(t Table, key string, d int) {
@@ -262,6 +280,7 @@ func (s *State) commit() {
 		case !sl.dirty:
 		case sl.t == TableSessions:
 			if x, exists := sl.after.(*pb.Session); exists || sl.existed {
+				s.Counts.AddBytes(firstPart(sl.key), s.growth(sl))
 				s.kv.SetSession(sl.ref, sl.key, x)
 			}
 		case sl.after != nil:

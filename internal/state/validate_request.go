@@ -28,6 +28,9 @@ func CheckGroup(name string) error { return refusal(checkGroup(name)) }
 // CheckSession validates the fields of a session, except its value.
 func CheckSession(s *pb.Session) error { return refusal(checkSession(s)) }
 
+// CheckLabels validates the labels of a session.
+func CheckLabels(labels map[string]string) error { return refusal(checkLabels(labels)) }
+
 // CheckModelRef refuses a reference that does not name a version.
 func CheckModelRef(ref *pb.ModelRef) error { return refusal(checkModelRef(ref)) }
 

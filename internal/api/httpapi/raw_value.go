@@ -42,6 +42,7 @@ func (s conditionalSessions) getValue(w http.ResponseWriter, r *http.Request, pa
 		return
 	}
 	w.Header().Set("Content-Type", "application/octet-stream")
+	w.Header().Set("X-HA-Offset", strconv.FormatUint(res.GetSession().GetBaseOffset(), 10))
 	_, _ = w.Write(res.GetSession().GetValue()) // it fails if the client has left
 }
 

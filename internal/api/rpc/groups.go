@@ -120,6 +120,7 @@ func (c *Caller) tailorReply(reply any) {
 		r.Instances = visible(c, r.GetInstances(), (*pb.Instance).GetGroup)
 		r.Primaries = visible(c, r.GetPrimaries(), (*pb.Primary).GetGroup)
 		r.Drains = visible(c, r.GetDrains(), (*pb.Drain).GetGroup)
+		r.SessionUsage = visible(c, r.GetSessionUsage(), (*pb.SessionUsage).GetGroup)
 	case *pb.StatusResponse:
 		if c.who.Role == auth.App { // enough to find the leader, and to tell why there is none
 			r.Groups = nil

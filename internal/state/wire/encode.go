@@ -52,6 +52,18 @@ func usualSession(x *pb.Session) bool {
 		utf8.ValidString(x.Adapter)
 }
 
+// SessionSize is the encoded size of a session that has no unknown fields.
+func SessionSize(x *pb.Session) int {
+	return sizeSession(x) + sizeMap(x.Pointers) + sizeMap(x.Labels)
+}
+
+func sizeMap(m map[string]string) (size int) {
+	for key, value := range m {
+		size += sizeNested(sizeNested(len(key)) + sizeNested(len(value)))
+	}
+	return size
+}
+
 func sizeSession(x *pb.Session) int {
 	return sizeBytes(x.Group) + sizeBytes(x.Id) + sizeBytes(x.Owner) + sizeBytes(x.Value) + sizeNumber(x.BaseOffset) +
 		sizeBytes(x.ModelDigest) + sizeBytes(x.Adapter) + sizeNumber(x.Epoch) + sizeNumber(x.TtlMs) +
