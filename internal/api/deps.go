@@ -42,6 +42,10 @@ type State interface {
 	// AppendSession appends it to b, encoded.
 	AppendSession(b []byte, group, id string) ([]byte, bool, error)
 	Sessions(q SessionQuery) (SessionPage, error)
+	CountSessions(q SessionQuery) (fsm.SessionTally, error)
+	SessionUsage(group string) *pb.SessionUsage
+	// SessionGroups are the groups that have sessions, with or without a record of their own.
+	SessionGroups() []string
 	Model(name, version string) (*pb.ModelVersion, bool)
 	ModelByAlias(name, alias string) (*pb.ModelVersion, bool)
 	Models(name string) ([]*pb.ModelVersion, []*pb.ModelAlias)
