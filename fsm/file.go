@@ -293,6 +293,14 @@ func makeFile(path string, fill func(*bolt.DB) error) error {
 // buildFile makes a state file with all that fill writes. It appears under its name
 // only when it is complete, so that a short file is always a damaged one.
 func buildFile(path string, fill func(*bolt.DB) error) error {
+	if err := buildAside(path, fill); err != nil {
+		return err
+	}
+	return install(newPath(path), path)
+}
+
+// buildAside makes the file that is to replace the one at path. After an error there is none.
+func buildAside(path string, fill func(*bolt.DB) error) error {
 	temp := newPath(path)
 	if err := removeStale(temp); err != nil {
 		return err
@@ -305,7 +313,7 @@ func buildFile(path string, fill func(*bolt.DB) error) error {
 	if err = errors.Join(err, db.Close()); err != nil {
 		return errors.Join(fmt.Errorf("create state file %s: %w", path, err), removeStale(temp))
 	}
-	return install(temp, path)
+	return nil
 }
 
 // install puts a synced file under its name, for ever.
