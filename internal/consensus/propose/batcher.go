@@ -52,6 +52,10 @@ type BatcherConfig struct {
 	// Congested tells that the state machine cannot keep up: only what is of leases goes into the
 	// log then. nil: it always can.
 	Congested func() bool
+	// Admit is asked for each command that is not of a lease, just before it goes into the log. Its
+	// error refuses the command. cost is about how many bytes the command makes a node write. It
+	// must not block. nil: all are admitted.
+	Admit func(cmd *pb.Command, cost int) error
 	// Evidence returns what to log with a command that ends a lease of a group, or nil. It is
 	// called just before the entry gets its time. nil: there is never any.
 	Evidence func(group string) *pb.LossEvidence
@@ -230,7 +234,7 @@ func (b *Batcher) Run(ctx context.Context) error {
 			return nil
 		case slots <- struct{}{}:
 		}
-		items := b.gather(ctx)
+		items := b.admit(b.gather(ctx))
 		if len(items) == 0 {
 			<-slots
 			continue
@@ -288,6 +292,25 @@ func (b *Batcher) gather(ctx context.Context) []*item {
 	defer b.mu.Unlock()
 	b.pace.went(len(items), wanted)
 	return items
+}
+
+// admit ends the items that Admit refuses, and returns the others. To ask when they are queued
+// would be too early: the queue may hold more than a disk has room for.
+func (b *Batcher) admit(items []*item) []*item {
+	if b.cfg.Admit == nil {
+		return items
+	}
+	admitted := items[:0]
+	for _, it := range items {
+		if !it.lease {
+			if err := b.cfg.Admit(it.cmd, it.size+rewritten(it.cmd)); err != nil {
+				it.finish(nil, err)
+				continue
+			}
+		}
+		admitted = append(admitted, it)
+	}
+	return admitted
 }
 
 func (b *Batcher) underWay() bool {

@@ -23,9 +23,13 @@ const (
 // reads. The size of the command does not tell: thirty bytes are enough to append to a session of
 // 64 KiB, which may have to be read from the file for that.
 func workOf(cmd *pb.Command) int {
+	return opWork*len(cmd.GetSessions().GetOps()) + rewritten(cmd)
+}
+
+// rewritten is about how many bytes of stored sessions a command reads and writes again.
+func rewritten(cmd *pb.Command) int {
 	work := 0
 	for _, op := range cmd.GetSessions().GetOps() {
-		work += opWork
 		switch o := op.GetOp().(type) {
 		case *pb.SessionOp_Append:
 			// It has no more bytes than were ever appended.

@@ -22,9 +22,10 @@ const (
 )
 
 // Compact bounds the log in bytes, until ctx ends: it would take the disk, and the next
-// start would read all of it. Raft counts entries alone.
+// start would read all of it. Raft counts entries alone. A small or full disk lowers the bound.
 func (n *Node) Compact(ctx context.Context) error {
-	for retry.Sleep(ctx, clock.InAligned(compactInterval)) == nil {
+	space := n.cfg.Dir.Space
+	for retry.SleepOrWake(ctx, clock.InAligned(compactInterval), space.LogTooLarge()) == nil {
 		n.cfg.Dir.CheckPresent()
 		if n.fromStart.Swap(false) {
 			if err := n.CompactTo(1); err != nil && ctx.Err() == nil {
@@ -37,10 +38,12 @@ func (n *Node) Compact(ctx context.Context) error {
 			// another one, and so on.
 			limit *= patientLogs
 		}
-		if n.logs.Bytes() <= limit {
+		fits := space.LogLimit()
+		if n.logs.Bytes() <= min(limit, fits) {
 			continue
 		}
-		if err := n.CompactTo(n.logs.Below(n.cfg.Snapshot.LogBytes / 2)); err != nil && ctx.Err() == nil {
+		keep := min(n.cfg.Snapshot.LogBytes, fits) / 2
+		if err := n.CompactTo(n.logs.Below(keep)); err != nil && ctx.Err() == nil {
 			n.log.Warn("log compaction failed", "bytes", n.logs.Bytes(), "error", err)
 		}
 	}

@@ -56,6 +56,8 @@ type Dir struct {
 	Log       *logstore.Store
 	State     *fsm.Machine
 	Snapshots *snapshot.Store
+	// Space keeps the files within the disk, while it runs.
+	Space *SpaceMonitor
 	// Retry repeats the failed writes of Log and State, once it is enabled.
 	Retry *fsutil.Retrier
 	// HadState reports whether Open found a Raft log or a snapshot, and Found is where that log
@@ -72,6 +74,7 @@ type Dir struct {
 // Open creates or locks the directory, opens its files and checks that they are consistent.
 func Open(cfg Config) (*Dir, error) {
 	d := &Dir{cfg: cfg, log: cfg.Logger, Retry: &fsutil.Retrier{Logger: cfg.Logger}}
+	d.Space = newSpaceMonitor(d)
 	if err := d.open(); err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
@@ -184,14 +187,19 @@ func (d *Dir) openLog() error {
 			"run hanode migrate-log --data-dir %s --to %s first, or leave the log store unset",
 			hastate.ErrPrecondition, dir, kind, wanted, dir, wanted)
 	}
+	disk, err := readDisk(dir)
+	if err != nil {
+		return err
+	}
 	d.Log, err = logstore.Open(logstore.Options{
-		Path:   logstore.PathIn(dir, kind),
-		Kind:   kind,
-		Clock:  d.cfg.Clock,
-		Logger: d.log,
-		Fault:  d.cfg.LogFault,
-		Halt:   d.cfg.Halt,
-		Retry:  d.Retry,
+		SegmentBytes: disk.segmentBytes(),
+		Path:         logstore.PathIn(dir, kind),
+		Kind:         kind,
+		Clock:        d.cfg.Clock,
+		Logger:       d.log,
+		Fault:        d.cfg.LogFault,
+		Halt:         d.cfg.Halt,
+		Retry:        d.Retry,
 	})
 	return err
 }

@@ -5,7 +5,6 @@ package datadir
 import (
 	"errors"
 	"io"
-	"math"
 	"os"
 	"path/filepath"
 	"testing"
@@ -23,12 +22,12 @@ func TestRoom(t *testing.T) {
 	if err := d.Room(1 << 62); !errors.Is(err, hastate.ErrPrecondition) {
 		t.Errorf("a disk of 4 EiB: %v", err)
 	}
-	for want, disk := range map[uint64]unix.Statfs_t{
-		math.MaxUint64: {Bsize: 4096},
+	for want, disk := range map[int64]unix.Statfs_t{
+		unlimitedBytes: {Bsize: 4096},
 		5 << 12:        {Blocks: 9, Bavail: 5, Bsize: 1 << 20, Frsize: 4096},
 		5 << 20:        {Blocks: 9, Bavail: 5, Bsize: 1 << 20},
 	} {
-		if got := spaceLeft(&disk); got != want {
+		if got := diskOf(&disk).free; got != want {
 			t.Errorf("%d bytes are free, want %d", got, want)
 		}
 	}

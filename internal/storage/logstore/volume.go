@@ -7,6 +7,9 @@ import "github.com/hastate/hastate/internal/storage/seglog"
 // volumeStep is how exactly a volume knows where its bytes lie.
 const volumeStep = 1 << 20
 
+// minDiskBytes is what a small entry, such as a renewal, takes on disk: a sector of its own.
+const minDiskBytes = 512
+
 // volume knows about how many bytes of entries a log has, and where they lie.
 type volume struct {
 	// marks rise. All entries up to the index of one have had total bytes, since the
@@ -102,4 +105,19 @@ func (s *Store) Below(bytes int64) uint64 {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.volume.below(bytes)
+}
+
+// Reclaimable is about how much disk space the log gives back if it keeps only that many bytes.
+func (s *Store) Reclaimable(keep int64) int64 {
+	if segments, isSegments := s.disk.(*segments); isSegments {
+		return segments.log.Reclaimable(keep)
+	}
+	return 0 // bbolt keeps its pages
+}
+
+// LimitSpares bounds the disk space that is preallocated for later entries.
+func (s *Store) LimitSpares(bytes int64) {
+	if segments, isSegments := s.disk.(*segments); isSegments {
+		segments.log.LimitSpares(bytes)
+	}
 }

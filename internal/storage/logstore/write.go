@@ -131,7 +131,7 @@ func (s *Store) store(logs []*raft.Log) error {
 	eachRun(logs, func(first, last uint64) { s.stored = s.stored.Add(first, last) })
 	for _, l := range logs {
 		s.tail.add(l)
-		s.volume.add(l.Index, entryBytes(l))
+		s.volume.add(l.Index, max(entryBytes(l), minDiskBytes))
 		if l.Index > s.joint {
 			s.joint = 0 // raft has cleared the conflict above it, if there was one
 		}

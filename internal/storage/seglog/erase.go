@@ -38,20 +38,7 @@ func (l *Log) dropSpares() error {
 	l.preparing.Lock()
 	defer l.preparing.Unlock()
 	l.recycleFrom = math.MaxUint32
-	l.mu.Lock()
-	keep := min(len(l.spares), 1)
-	extra := slices.Clone(l.spares[keep:])
-	l.spares = l.spares[:keep]
-	l.mu.Unlock()
-	for i, s := range slices.Backward(extra) { // from the end, so that a crash leaves no gap
-		if err := s.remove(l.dir); err != nil {
-			l.mu.Lock()
-			l.spares = append(l.spares, extra[:i+1]...) // if s is closed, the append that gets to it stops the log
-			l.mu.Unlock()
-			return fmt.Errorf("remove segment %d: %w", s.number, err)
-		}
-	}
-	return nil
+	return l.trimSpares(1)
 }
 
 // RemoveRotated removes the files from before the last Rotate. It fails while one of them holds an

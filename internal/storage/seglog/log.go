@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -76,6 +77,9 @@ type Log struct {
 	retry  *fsutil.Retrier
 	// trial is set if the log is only read, for Recheck.
 	trial bool
+
+	// spareLimit lowers keep; 0 if LimitSpares was not called.
+	spareLimit atomic.Int64
 
 	// writing is held for the whole of an append.
 	writing sync.Mutex

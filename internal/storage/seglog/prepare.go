@@ -48,13 +48,17 @@ func (l *Log) retire() {
 func (l *Log) tidy() error {
 	l.preparing.Lock()
 	defer l.preparing.Unlock()
+	keep := l.maxSpares()
+	if err := l.trimSpares(keep); err != nil {
+		return err
+	}
 	for {
 		l.mu.RLock()
 		have := len(l.spares)
 		again := len(l.dead) > 0 && l.recyclable(l.dead[0])
 		next := l.segments[len(l.segments)-1].number + 1 + uint32(have)
 		l.mu.RUnlock()
-		if have > 0 && (!again || have >= l.keep) {
+		if have > 0 && (!again || have >= keep) {
 			break
 		}
 		if err := l.makeSpare(next); err != nil {
