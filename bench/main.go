@@ -169,7 +169,8 @@ func parse(args []string, stderr io.Writer) (plan, error) {
 		fmt.Fprintf(stderr, "bench [VERB] [FLAGS]: %s have flags of their own. Without a verb:\n", verbs)
 		fs.PrintDefaults()
 	}
-	systems := fs.String("systems", "hastate-segments,hastate-bolt,etcd,zookeeper,redis", "what is compared, the one that ratios are of first; hastate is named by its log store (segments is a node's default), and with -unary behind that makes one call for each operation; hastate-segments-mtls, hastate-segments-roles and etcd-mtls use mutual TLS")
+	systems := fs.String("systems", "hastate-segments,hastate-bolt,etcd,zookeeper,redis", "what is compared, the one that ratios are of first; hastate is named by its log store (segments is a node's default), and with -unary behind that makes one call for each operation; hastate-segments-mtls, hastate-segments-roles and etcd-mtls use mutual TLS; baseline is the program of -baseline")
+	fs.StringVar(&p.baseline, "baseline", "", "another version's hanode, for the system baseline")
 	work := fs.String("work", "put,get,primary,watch,state,scale,idle", "put (durable writes), get (linearizable reads), primary (the same of who serves), watch (from a write until the last of many watchers is told), state (what a cluster with much in it costs), scale (what a write costs with a large state, and with 5 nodes), storm (many sessions that expire at once), idle (what a node costs)")
 	clients := fs.String("clients", "1,16,64,256", "how many clients at once, one run each")
 	watchers := fs.String("watchers", "1000,5000,10000", "how many watchers at once, one run each")

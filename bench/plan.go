@@ -50,6 +50,7 @@ type plan struct {
 	stormKeys     int
 	nodes         int
 	hanode        string
+	baseline      string
 	dir, details  string
 	benchfmt      string
 	profiles      string
@@ -95,6 +96,7 @@ func (p *plan) system(name string) (system.System, error) {
 		hastate("bolt", true),
 		system.Hastate{Program: p.hanode, LogStore: "segments", Nodes: p.nodes, Security: system.MutualTLS},
 		system.Hastate{Program: p.hanode, LogStore: "segments", Nodes: p.nodes, Security: system.Roles},
+		system.Hastate{Program: p.baseline, LogStore: "segments", Nodes: p.nodes, Baseline: true},
 		system.Etcd{},
 		system.Etcd{Security: system.MutualTLS},
 		system.ZooKeeper{},

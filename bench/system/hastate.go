@@ -29,6 +29,8 @@ import (
 type Hastate struct {
 	// Program is the hanode to measure.
 	Program string
+	// Baseline is set if Program is another version to compare with.
+	Baseline bool
 	// LogStore is how the nodes keep the Raft log: bolt or segments.
 	LogStore string
 	// Unary clients make one call per operation, to the leader, in place of the
@@ -49,6 +51,9 @@ const mortalPrefix = "mortal-"
 
 // Name is hastate, with what differs from the defaults.
 func (h Hastate) Name() string {
+	if h.Baseline {
+		return "baseline"
+	}
 	name := "hastate-" + h.LogStore
 	if h.Unary {
 		name += "-unary"
@@ -56,8 +61,13 @@ func (h Hastate) Name() string {
 	return name + string(h.Security)
 }
 
-// Missing is empty: it is always there.
-func (h Hastate) Missing() string { return "" }
+// Missing is empty, except for a baseline without a program.
+func (h Hastate) Missing() string {
+	if h.Baseline && h.Program == "" {
+		return "name its hanode with -baseline"
+	}
+	return ""
+}
 
 // Build builds hanode into a folder and returns its path.
 func Build(ctx context.Context, dir string) (string, error) {
