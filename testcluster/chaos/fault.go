@@ -71,7 +71,7 @@ type broken struct {
 func faults() []fault {
 	return slices.Concat(
 		processFaults(), networkFaults(), diskFaults(), clockFaults(), memberFaults(), lateFaults(), modelFaults(),
-		operatorFaults(), recoveryFaults(), failsafeFaults(), grayFaults(), hostFaults(),
+		operatorFaults(), recoveryFaults(), failsafeFaults(), grayFaults(), hostFaults(), fullDiskFaults(),
 	)
 }
 
