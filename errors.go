@@ -124,8 +124,15 @@ type LimitError struct {
 	Actual  uint64
 }
 
+// LimitStoreBytes is the Limit of a write for which a voter's disk has no room.
+const LimitStoreBytes = "store_bytes"
+
 func (e *LimitError) Error() string {
-	return fmt.Sprintf("%s is %d, the limit is %d", e.Limit, e.Actual, e.Maximum)
+	message := fmt.Sprintf("%s is %d, the limit is %d", e.Limit, e.Actual, e.Maximum)
+	if e.Limit == LimitStoreBytes {
+		message += ": a voter is short of disk space: delete sessions or free up space, as 'hactl status' advises"
+	}
+	return message
 }
 
 // Is matches ErrLimit.

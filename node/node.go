@@ -28,6 +28,7 @@ import (
 	"github.com/hastate/hastate/internal/cluster/discovery"
 	"github.com/hastate/hastate/internal/cluster/member"
 	"github.com/hastate/hastate/internal/cluster/recovery"
+	"github.com/hastate/hastate/internal/consensus/diskguard"
 	"github.com/hastate/hastate/internal/consensus/propose"
 	"github.com/hastate/hastate/internal/consensus/raftnode"
 	"github.com/hastate/hastate/internal/consensus/readindex"
@@ -73,13 +74,14 @@ type Node struct {
 	// moved: a former process of this node may have left a primary on another host.
 	moved bool
 
-	batcher  *propose.Batcher
-	proposer *propose.Node
-	reads    *readindex.Node
-	members  *member.Membership
-	promises *failsafe.Promises
-	locator  *failsafe.Locator
-	holders  map[string]*holder.Holder
+	batcher   *propose.Batcher
+	diskGuard *diskguard.Guard
+	proposer  *propose.Node
+	reads     *readindex.Node
+	members   *member.Membership
+	promises  *failsafe.Promises
+	locator   *failsafe.Locator
+	holders   map[string]*holder.Holder
 	// spares and restarters are the instances on spare GPUs, and those whose servers this node
 	// starts, by group.
 	spares     map[string]*localSpare

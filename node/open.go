@@ -118,6 +118,7 @@ func (n *Node) openRaft() (err error) {
 
 // openServices assembles what is above Raft, and the servers of both ports.
 func (n *Node) openServices() error {
+	n.openDiskGuard()
 	if err := n.openProposals(); err != nil {
 		return err
 	}
@@ -136,8 +137,6 @@ func (n *Node) openServices() error {
 			n.routes.Addresses[in.Group] = in.Address
 		}
 	}
-	space := &datadir.SpaceMonitor{Path: n.cfg.DataDir}
-	n.tasks.Add(tasks.NodeOptional, "check free disk space", space.Run)
 	archives := &backup.Archives{Config: backup.Config{
 		NodeID:          n.cfg.NodeID,
 		Version:         n.cfg.Version,
@@ -145,6 +144,7 @@ func (n *Node) openServices() error {
 		Raft:            n.raft,
 		LeaderlessAfter: staleLeases * n.cfg.Profile.Lease,
 		NotLeader:       n.notLeader,
+		CheckVoters:     n.diskGuard.CheckRestore,
 		Clock:           n.cfg.Clock,
 		Logger:          n.log,
 	}}
@@ -177,7 +177,7 @@ func (n *Node) openServices() error {
 		InTouch:    n.inTouch,
 		Current:    n.shownNew,
 		Problems: func() []problem.Problem {
-			return append(withCode(problem.DiskLowSpace, space.Problems()...), n.problems()...)
+			return append(n.spaceProblems(), n.problems()...)
 		},
 		OtherProfiles: n.discovery.OtherProfiles,
 		CheckRoutes:   n.routes.CheckAll,
@@ -228,6 +228,7 @@ func (n *Node) openServices() error {
 	n.openDrills()
 	n.openAvailability()
 	n.openImpairment()
+	peerpb.RegisterSpaceServiceServer(n.grpcServer, spaceServer{monitor: n.dir.Space})
 	peerpb.RegisterRankServiceServer(n.grpcServer, &n.ranks)
 	pb.RegisterAuditServiceServer(n.grpcServer, audit.Server{State: n.machine, Read: n.reads.Read})
 	return nil
@@ -266,13 +267,16 @@ func (n *Node) openProposals() error {
 	n.batcher, err = propose.NewBatcher(propose.BatcherConfig{
 		Raft:       entries{n.raft, n.cfg.Faults.Entry},
 		Check:      n.machine.CheckCommand,
+		Admit:      n.diskGuard.Admit,
 		Wall:       n.cfg.Faults.Wall,
 		Leader:     n.leaderHint,
 		Logger:     n.log,
 		Evidence:   n.lossEvidence,
 		SlowCommit: n.cfg.Profile.Lease / 2,
 		// Who does not lead refuses all that waits, whatever its disk does.
-		Congested: func() bool { return n.machine.Behind() && n.raft.State() == raft.Leader },
+		Congested: func() bool {
+			return (n.machine.Behind() || n.diskGuard.Waiting()) && n.raft.State() == raft.Leader
+		},
 	})
 	if err != nil {
 		return err

@@ -133,6 +133,7 @@ var mayCall = map[string]string{
 	"hastate.v1.PeerService/Granted":            "node",
 	"hastate.v1.PeerService/Fence":              "node",
 	"hastate.v1.GateHealthService/ReportHealth": "node",
+	"hastate.v1.SpaceService/MeasureSpace":      "node",
 	"hastate.v1.RankService/OrderRank":          "node",
 	"hastate.v1.PeerService/CancelDrain":        "node",
 	"hastate.v1.PeerService/Drains":             "node",

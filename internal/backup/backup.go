@@ -36,8 +36,10 @@ type Config struct {
 	LeaderlessAfter time.Duration
 	// NotLeader returns the error that redirects a restore to the leader.
 	NotLeader func() error
-	Clock     clock.Clock
-	Logger    *slog.Logger
+	// CheckVoters, if set, refuses a state of a size for which a voter has no room.
+	CheckVoters func(size int64) error
+	Clock       clock.Clock
+	Logger      *slog.Logger
 }
 
 // Archives saves and restores the whole state.
@@ -157,6 +159,11 @@ func (a *Archives) notRestored(err error, begun bool) error {
 
 // room refuses an archive of so many bytes that leaves no room for its restore.
 func (a *Archives) room(size int64) error {
+	if a.CheckVoters != nil {
+		if err := a.CheckVoters(size); err != nil {
+			return err
+		}
+	}
 	// The snapshot, the state of it, and that once more if it is of an old format.
 	return a.Dir.Room(3 * size)
 }

@@ -3574,6 +3574,114 @@ func (*ReportHealthResponse) Descriptor() ([]byte, []int) {
 	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{43}
 }
 
+type MeasureSpaceRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MeasureSpaceRequest) Reset() {
+	*x = MeasureSpaceRequest{}
+	mi := &file_hastate_v1_internal_proto_msgTypes[44]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MeasureSpaceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MeasureSpaceRequest) ProtoMessage() {}
+
+func (x *MeasureSpaceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_internal_proto_msgTypes[44]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MeasureSpaceRequest.ProtoReflect.Descriptor instead.
+func (*MeasureSpaceRequest) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{44}
+}
+
+type MeasureSpaceResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The free space, less what the state has yet to write.
+	FreeBytes int64 `protobuf:"varint,1,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
+	// What the log would give back if it were compacted.
+	LogBytes int64 `protobuf:"varint,2,opt,name=log_bytes,json=logBytes,proto3" json:"log_bytes,omitempty"`
+	// The size of the state.
+	StateBytes int64 `protobuf:"varint,3,opt,name=state_bytes,json=stateBytes,proto3" json:"state_bytes,omitempty"`
+	// What the node needs for leases, deletes and purges.
+	MarginBytes   int64 `protobuf:"varint,4,opt,name=margin_bytes,json=marginBytes,proto3" json:"margin_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MeasureSpaceResponse) Reset() {
+	*x = MeasureSpaceResponse{}
+	mi := &file_hastate_v1_internal_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MeasureSpaceResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MeasureSpaceResponse) ProtoMessage() {}
+
+func (x *MeasureSpaceResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_internal_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MeasureSpaceResponse.ProtoReflect.Descriptor instead.
+func (*MeasureSpaceResponse) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *MeasureSpaceResponse) GetFreeBytes() int64 {
+	if x != nil {
+		return x.FreeBytes
+	}
+	return 0
+}
+
+func (x *MeasureSpaceResponse) GetLogBytes() int64 {
+	if x != nil {
+		return x.LogBytes
+	}
+	return 0
+}
+
+func (x *MeasureSpaceResponse) GetStateBytes() int64 {
+	if x != nil {
+		return x.StateBytes
+	}
+	return 0
+}
+
+func (x *MeasureSpaceResponse) GetMarginBytes() int64 {
+	if x != nil {
+		return x.MarginBytes
+	}
+	return 0
+}
+
 type ForwardRequest_Item struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -3584,7 +3692,7 @@ type ForwardRequest_Item struct {
 
 func (x *ForwardRequest_Item) Reset() {
 	*x = ForwardRequest_Item{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[45]
+	mi := &file_hastate_v1_internal_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3596,7 +3704,7 @@ func (x *ForwardRequest_Item) String() string {
 func (*ForwardRequest_Item) ProtoMessage() {}
 
 func (x *ForwardRequest_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[45]
+	mi := &file_hastate_v1_internal_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3643,7 +3751,7 @@ type ForwardResponse_Item struct {
 
 func (x *ForwardResponse_Item) Reset() {
 	*x = ForwardResponse_Item{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[46]
+	mi := &file_hastate_v1_internal_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3655,7 +3763,7 @@ func (x *ForwardResponse_Item) String() string {
 func (*ForwardResponse_Item) ProtoMessage() {}
 
 func (x *ForwardResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[46]
+	mi := &file_hastate_v1_internal_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4027,7 +4135,15 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x0eimpaired_group\x18\x03 \x01(\tH\x00R\rimpairedGroup\x12#\n" +
 	"\fqueued_group\x18\x04 \x01(\tH\x00R\vqueuedGroupB\b\n" +
 	"\x06report\"\x16\n" +
-	"\x14ReportHealthResponse*\xec\x01\n" +
+	"\x14ReportHealthResponse\"\x15\n" +
+	"\x13MeasureSpaceRequest\"\x96\x01\n" +
+	"\x14MeasureSpaceResponse\x12\x1d\n" +
+	"\n" +
+	"free_bytes\x18\x01 \x01(\x03R\tfreeBytes\x12\x1b\n" +
+	"\tlog_bytes\x18\x02 \x01(\x03R\blogBytes\x12\x1f\n" +
+	"\vstate_bytes\x18\x03 \x01(\x03R\n" +
+	"stateBytes\x12!\n" +
+	"\fmargin_bytes\x18\x04 \x01(\x03R\vmarginBytes*\xec\x01\n" +
 	"\vRaftLogType\x12\x1d\n" +
 	"\x19RAFT_LOG_TYPE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15RAFT_LOG_TYPE_COMMAND\x10\x01\x12\x16\n" +
@@ -4059,7 +4175,9 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\vRankService\x12H\n" +
 	"\tOrderRank\x12\x1c.hastate.v1.OrderRankRequest\x1a\x1d.hastate.v1.OrderRankResponse2f\n" +
 	"\x11GateHealthService\x12Q\n" +
-	"\fReportHealth\x12\x1f.hastate.v1.ReportHealthRequest\x1a .hastate.v1.ReportHealthResponseB7Z5github.com/hastate/hastate/proto/hastate/v1;hastatev1b\x06proto3"
+	"\fReportHealth\x12\x1f.hastate.v1.ReportHealthRequest\x1a .hastate.v1.ReportHealthResponse2a\n" +
+	"\fSpaceService\x12Q\n" +
+	"\fMeasureSpace\x12\x1f.hastate.v1.MeasureSpaceRequest\x1a .hastate.v1.MeasureSpaceResponseB7Z5github.com/hastate/hastate/proto/hastate/v1;hastatev1b\x06proto3"
 
 var (
 	file_hastate_v1_internal_proto_rawDescOnce sync.Once
@@ -4074,7 +4192,7 @@ func file_hastate_v1_internal_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_internal_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_hastate_v1_internal_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
+var file_hastate_v1_internal_proto_msgTypes = make([]protoimpl.MessageInfo, 52)
 var file_hastate_v1_internal_proto_goTypes = []any{
 	(RaftLogType)(0),                // 0: hastate.v1.RaftLogType
 	(*RaftHeader)(nil),              // 1: hastate.v1.RaftHeader
@@ -4121,29 +4239,31 @@ var file_hastate_v1_internal_proto_goTypes = []any{
 	(*OrderRankResponse)(nil),       // 42: hastate.v1.OrderRankResponse
 	(*ReportHealthRequest)(nil),     // 43: hastate.v1.ReportHealthRequest
 	(*ReportHealthResponse)(nil),    // 44: hastate.v1.ReportHealthResponse
-	nil,                             // 45: hastate.v1.HelloResponse.KnownEntry
-	(*ForwardRequest_Item)(nil),     // 46: hastate.v1.ForwardRequest.Item
-	(*ForwardResponse_Item)(nil),    // 47: hastate.v1.ForwardResponse.Item
-	nil,                             // 48: hastate.v1.DrainsResponse.CandidatesEntry
-	nil,                             // 49: hastate.v1.DrainsResponse.BackupsConfiguredEntry
-	nil,                             // 50: hastate.v1.DrainsResponse.ProblemStartsEntry
-	(v1.InstanceState)(0),           // 51: hastate.v1.InstanceState
-	(*v1.InstanceTags)(nil),         // 52: hastate.v1.InstanceTags
-	(*v1.Spare)(nil),                // 53: hastate.v1.Spare
-	(*v1.Group)(nil),                // 54: hastate.v1.Group
-	(*v1.Drain)(nil),                // 55: hastate.v1.Drain
-	(*v1.Transition)(nil),           // 56: hastate.v1.Transition
-	(*v1.GateTraffic)(nil),          // 57: hastate.v1.GateTraffic
-	(*v1.Member)(nil),               // 58: hastate.v1.Member
-	(*v1.ResumeSupport)(nil),        // 59: hastate.v1.ResumeSupport
-	(*v1.SpareMove)(nil),            // 60: hastate.v1.SpareMove
-	(*v1.AppGateStatus)(nil),        // 61: hastate.v1.AppGateStatus
-	(*v1.ServerUptime)(nil),         // 62: hastate.v1.ServerUptime
-	(*v1.ServerEvent)(nil),          // 63: hastate.v1.ServerEvent
-	(*v1.ClientCertificate)(nil),    // 64: hastate.v1.ClientCertificate
-	(*v1.Problem)(nil),              // 65: hastate.v1.Problem
-	(*v1.Command)(nil),              // 66: hastate.v1.Command
-	(*v1.Result)(nil),               // 67: hastate.v1.Result
+	(*MeasureSpaceRequest)(nil),     // 45: hastate.v1.MeasureSpaceRequest
+	(*MeasureSpaceResponse)(nil),    // 46: hastate.v1.MeasureSpaceResponse
+	nil,                             // 47: hastate.v1.HelloResponse.KnownEntry
+	(*ForwardRequest_Item)(nil),     // 48: hastate.v1.ForwardRequest.Item
+	(*ForwardResponse_Item)(nil),    // 49: hastate.v1.ForwardResponse.Item
+	nil,                             // 50: hastate.v1.DrainsResponse.CandidatesEntry
+	nil,                             // 51: hastate.v1.DrainsResponse.BackupsConfiguredEntry
+	nil,                             // 52: hastate.v1.DrainsResponse.ProblemStartsEntry
+	(v1.InstanceState)(0),           // 53: hastate.v1.InstanceState
+	(*v1.InstanceTags)(nil),         // 54: hastate.v1.InstanceTags
+	(*v1.Spare)(nil),                // 55: hastate.v1.Spare
+	(*v1.Group)(nil),                // 56: hastate.v1.Group
+	(*v1.Drain)(nil),                // 57: hastate.v1.Drain
+	(*v1.Transition)(nil),           // 58: hastate.v1.Transition
+	(*v1.GateTraffic)(nil),          // 59: hastate.v1.GateTraffic
+	(*v1.Member)(nil),               // 60: hastate.v1.Member
+	(*v1.ResumeSupport)(nil),        // 61: hastate.v1.ResumeSupport
+	(*v1.SpareMove)(nil),            // 62: hastate.v1.SpareMove
+	(*v1.AppGateStatus)(nil),        // 63: hastate.v1.AppGateStatus
+	(*v1.ServerUptime)(nil),         // 64: hastate.v1.ServerUptime
+	(*v1.ServerEvent)(nil),          // 65: hastate.v1.ServerEvent
+	(*v1.ClientCertificate)(nil),    // 66: hastate.v1.ClientCertificate
+	(*v1.Problem)(nil),              // 67: hastate.v1.Problem
+	(*v1.Command)(nil),              // 68: hastate.v1.Command
+	(*v1.Result)(nil),               // 69: hastate.v1.Result
 }
 var file_hastate_v1_internal_proto_depIdxs = []int32{
 	0,  // 0: hastate.v1.RaftLog.type:type_name -> hastate.v1.RaftLogType
@@ -4165,31 +4285,31 @@ var file_hastate_v1_internal_proto_depIdxs = []int32{
 	1,  // 16: hastate.v1.InstallSnapshotResponse.header:type_name -> hastate.v1.RaftHeader
 	20, // 17: hastate.v1.HelloRequest.gate:type_name -> hastate.v1.Gate
 	18, // 18: hastate.v1.Directory.entries:type_name -> hastate.v1.HelloRequest
-	45, // 19: hastate.v1.HelloResponse.known:type_name -> hastate.v1.HelloResponse.KnownEntry
+	47, // 19: hastate.v1.HelloResponse.known:type_name -> hastate.v1.HelloResponse.KnownEntry
 	19, // 20: hastate.v1.HelloResponse.directory:type_name -> hastate.v1.Directory
-	46, // 21: hastate.v1.ForwardRequest.items:type_name -> hastate.v1.ForwardRequest.Item
-	47, // 22: hastate.v1.ForwardResponse.items:type_name -> hastate.v1.ForwardResponse.Item
-	51, // 23: hastate.v1.CanvassResponse.state:type_name -> hastate.v1.InstanceState
-	52, // 24: hastate.v1.CanvassResponse.tags:type_name -> hastate.v1.InstanceTags
-	53, // 25: hastate.v1.CanvassResponse.spare:type_name -> hastate.v1.Spare
-	54, // 26: hastate.v1.GrantedRequest.group:type_name -> hastate.v1.Group
-	55, // 27: hastate.v1.DrainsResponse.drains:type_name -> hastate.v1.Drain
-	56, // 28: hastate.v1.DrainsResponse.cancelled:type_name -> hastate.v1.Transition
-	48, // 29: hastate.v1.DrainsResponse.candidates:type_name -> hastate.v1.DrainsResponse.CandidatesEntry
-	49, // 30: hastate.v1.DrainsResponse.backups_configured:type_name -> hastate.v1.DrainsResponse.BackupsConfiguredEntry
-	57, // 31: hastate.v1.DrainsResponse.traffic:type_name -> hastate.v1.GateTraffic
-	58, // 32: hastate.v1.DrainsResponse.members:type_name -> hastate.v1.Member
-	59, // 33: hastate.v1.DrainsResponse.resume_support:type_name -> hastate.v1.ResumeSupport
-	60, // 34: hastate.v1.DrainsResponse.spare_moves:type_name -> hastate.v1.SpareMove
-	61, // 35: hastate.v1.DrainsResponse.app_gates:type_name -> hastate.v1.AppGateStatus
-	62, // 36: hastate.v1.DrainsResponse.uptimes:type_name -> hastate.v1.ServerUptime
-	63, // 37: hastate.v1.DrainsResponse.server_events:type_name -> hastate.v1.ServerEvent
-	50, // 38: hastate.v1.DrainsResponse.problem_starts:type_name -> hastate.v1.DrainsResponse.ProblemStartsEntry
+	48, // 21: hastate.v1.ForwardRequest.items:type_name -> hastate.v1.ForwardRequest.Item
+	49, // 22: hastate.v1.ForwardResponse.items:type_name -> hastate.v1.ForwardResponse.Item
+	53, // 23: hastate.v1.CanvassResponse.state:type_name -> hastate.v1.InstanceState
+	54, // 24: hastate.v1.CanvassResponse.tags:type_name -> hastate.v1.InstanceTags
+	55, // 25: hastate.v1.CanvassResponse.spare:type_name -> hastate.v1.Spare
+	56, // 26: hastate.v1.GrantedRequest.group:type_name -> hastate.v1.Group
+	57, // 27: hastate.v1.DrainsResponse.drains:type_name -> hastate.v1.Drain
+	58, // 28: hastate.v1.DrainsResponse.cancelled:type_name -> hastate.v1.Transition
+	50, // 29: hastate.v1.DrainsResponse.candidates:type_name -> hastate.v1.DrainsResponse.CandidatesEntry
+	51, // 30: hastate.v1.DrainsResponse.backups_configured:type_name -> hastate.v1.DrainsResponse.BackupsConfiguredEntry
+	59, // 31: hastate.v1.DrainsResponse.traffic:type_name -> hastate.v1.GateTraffic
+	60, // 32: hastate.v1.DrainsResponse.members:type_name -> hastate.v1.Member
+	61, // 33: hastate.v1.DrainsResponse.resume_support:type_name -> hastate.v1.ResumeSupport
+	62, // 34: hastate.v1.DrainsResponse.spare_moves:type_name -> hastate.v1.SpareMove
+	63, // 35: hastate.v1.DrainsResponse.app_gates:type_name -> hastate.v1.AppGateStatus
+	64, // 36: hastate.v1.DrainsResponse.uptimes:type_name -> hastate.v1.ServerUptime
+	65, // 37: hastate.v1.DrainsResponse.server_events:type_name -> hastate.v1.ServerEvent
+	52, // 38: hastate.v1.DrainsResponse.problem_starts:type_name -> hastate.v1.DrainsResponse.ProblemStartsEntry
 	40, // 39: hastate.v1.DrainsResponse.reported_problems:type_name -> hastate.v1.ReportedProblem
-	64, // 40: hastate.v1.DrainsResponse.client_certificates:type_name -> hastate.v1.ClientCertificate
-	65, // 41: hastate.v1.ReportedProblem.problem:type_name -> hastate.v1.Problem
-	66, // 42: hastate.v1.ForwardRequest.Item.command:type_name -> hastate.v1.Command
-	67, // 43: hastate.v1.ForwardResponse.Item.result:type_name -> hastate.v1.Result
+	66, // 40: hastate.v1.DrainsResponse.client_certificates:type_name -> hastate.v1.ClientCertificate
+	67, // 41: hastate.v1.ReportedProblem.problem:type_name -> hastate.v1.Problem
+	68, // 42: hastate.v1.ForwardRequest.Item.command:type_name -> hastate.v1.Command
+	69, // 43: hastate.v1.ForwardResponse.Item.result:type_name -> hastate.v1.Result
 	29, // 44: hastate.v1.DrainsResponse.CandidatesEntry.value:type_name -> hastate.v1.CanvassResponse
 	5,  // 45: hastate.v1.RaftService.Heartbeat:input_type -> hastate.v1.HeartbeatRequest
 	3,  // 46: hastate.v1.RaftService.AppendEntries:input_type -> hastate.v1.AppendEntriesRequest
@@ -4210,27 +4330,29 @@ var file_hastate_v1_internal_proto_depIdxs = []int32{
 	38, // 61: hastate.v1.PeerService.Drains:input_type -> hastate.v1.DrainsRequest
 	41, // 62: hastate.v1.RankService.OrderRank:input_type -> hastate.v1.OrderRankRequest
 	43, // 63: hastate.v1.GateHealthService.ReportHealth:input_type -> hastate.v1.ReportHealthRequest
-	6,  // 64: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
-	4,  // 65: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
-	8,  // 66: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
-	10, // 67: hastate.v1.RaftService.RequestVote:output_type -> hastate.v1.RequestVoteResponse
-	12, // 68: hastate.v1.RaftService.RequestPreVote:output_type -> hastate.v1.RequestPreVoteResponse
-	14, // 69: hastate.v1.RaftService.TimeoutNow:output_type -> hastate.v1.TimeoutNowResponse
-	17, // 70: hastate.v1.RaftService.InstallSnapshot:output_type -> hastate.v1.InstallSnapshotResponse
-	21, // 71: hastate.v1.PeerService.Hello:output_type -> hastate.v1.HelloResponse
-	23, // 72: hastate.v1.PeerService.Join:output_type -> hastate.v1.JoinResponse
-	25, // 73: hastate.v1.PeerService.Forward:output_type -> hastate.v1.ForwardResponse
-	27, // 74: hastate.v1.PeerService.ReadIndex:output_type -> hastate.v1.ReadIndexResponse
-	29, // 75: hastate.v1.PeerService.Canvass:output_type -> hastate.v1.CanvassResponse
-	31, // 76: hastate.v1.PeerService.Nominate:output_type -> hastate.v1.NominateResponse
-	33, // 77: hastate.v1.PeerService.Granted:output_type -> hastate.v1.GrantedResponse
-	35, // 78: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
-	37, // 79: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
-	39, // 80: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
-	42, // 81: hastate.v1.RankService.OrderRank:output_type -> hastate.v1.OrderRankResponse
-	44, // 82: hastate.v1.GateHealthService.ReportHealth:output_type -> hastate.v1.ReportHealthResponse
-	64, // [64:83] is the sub-list for method output_type
-	45, // [45:64] is the sub-list for method input_type
+	45, // 64: hastate.v1.SpaceService.MeasureSpace:input_type -> hastate.v1.MeasureSpaceRequest
+	6,  // 65: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
+	4,  // 66: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
+	8,  // 67: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
+	10, // 68: hastate.v1.RaftService.RequestVote:output_type -> hastate.v1.RequestVoteResponse
+	12, // 69: hastate.v1.RaftService.RequestPreVote:output_type -> hastate.v1.RequestPreVoteResponse
+	14, // 70: hastate.v1.RaftService.TimeoutNow:output_type -> hastate.v1.TimeoutNowResponse
+	17, // 71: hastate.v1.RaftService.InstallSnapshot:output_type -> hastate.v1.InstallSnapshotResponse
+	21, // 72: hastate.v1.PeerService.Hello:output_type -> hastate.v1.HelloResponse
+	23, // 73: hastate.v1.PeerService.Join:output_type -> hastate.v1.JoinResponse
+	25, // 74: hastate.v1.PeerService.Forward:output_type -> hastate.v1.ForwardResponse
+	27, // 75: hastate.v1.PeerService.ReadIndex:output_type -> hastate.v1.ReadIndexResponse
+	29, // 76: hastate.v1.PeerService.Canvass:output_type -> hastate.v1.CanvassResponse
+	31, // 77: hastate.v1.PeerService.Nominate:output_type -> hastate.v1.NominateResponse
+	33, // 78: hastate.v1.PeerService.Granted:output_type -> hastate.v1.GrantedResponse
+	35, // 79: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
+	37, // 80: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
+	39, // 81: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
+	42, // 82: hastate.v1.RankService.OrderRank:output_type -> hastate.v1.OrderRankResponse
+	44, // 83: hastate.v1.GateHealthService.ReportHealth:output_type -> hastate.v1.ReportHealthResponse
+	46, // 84: hastate.v1.SpaceService.MeasureSpace:output_type -> hastate.v1.MeasureSpaceResponse
+	65, // [65:85] is the sub-list for method output_type
+	45, // [45:65] is the sub-list for method input_type
 	45, // [45:45] is the sub-list for extension type_name
 	45, // [45:45] is the sub-list for extension extendee
 	0,  // [0:45] is the sub-list for field type_name
@@ -4258,9 +4380,9 @@ func file_hastate_v1_internal_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_internal_proto_rawDesc), len(file_hastate_v1_internal_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   50,
+			NumMessages:   52,
 			NumExtensions: 0,
-			NumServices:   4,
+			NumServices:   5,
 		},
 		GoTypes:           file_hastate_v1_internal_proto_goTypes,
 		DependencyIndexes: file_hastate_v1_internal_proto_depIdxs,

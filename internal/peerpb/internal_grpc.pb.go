@@ -1036,3 +1036,111 @@ var GateHealthService_ServiceDesc = grpc.ServiceDesc{
 	Streams:  []grpc.StreamDesc{},
 	Metadata: "hastate/v1/internal.proto",
 }
+
+const (
+	SpaceService_MeasureSpace_FullMethodName = "/hastate.v1.SpaceService/MeasureSpace"
+)
+
+// SpaceServiceClient is the client API for SpaceService service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// SpaceService is for nodes only. The leader calls it at each voter.
+type SpaceServiceClient interface {
+	// MeasureSpace measures the disk of the node's data directory.
+	MeasureSpace(ctx context.Context, in *MeasureSpaceRequest, opts ...grpc.CallOption) (*MeasureSpaceResponse, error)
+}
+
+type spaceServiceClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewSpaceServiceClient(cc grpc.ClientConnInterface) SpaceServiceClient {
+	return &spaceServiceClient{cc}
+}
+
+func (c *spaceServiceClient) MeasureSpace(ctx context.Context, in *MeasureSpaceRequest, opts ...grpc.CallOption) (*MeasureSpaceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MeasureSpaceResponse)
+	err := c.cc.Invoke(ctx, SpaceService_MeasureSpace_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// SpaceServiceServer is the server API for SpaceService service.
+// All implementations must embed UnimplementedSpaceServiceServer
+// for forward compatibility.
+//
+// SpaceService is for nodes only. The leader calls it at each voter.
+type SpaceServiceServer interface {
+	// MeasureSpace measures the disk of the node's data directory.
+	MeasureSpace(context.Context, *MeasureSpaceRequest) (*MeasureSpaceResponse, error)
+	mustEmbedUnimplementedSpaceServiceServer()
+}
+
+// UnimplementedSpaceServiceServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedSpaceServiceServer struct{}
+
+func (UnimplementedSpaceServiceServer) MeasureSpace(context.Context, *MeasureSpaceRequest) (*MeasureSpaceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method MeasureSpace not implemented")
+}
+func (UnimplementedSpaceServiceServer) mustEmbedUnimplementedSpaceServiceServer() {}
+func (UnimplementedSpaceServiceServer) testEmbeddedByValue()                      {}
+
+// UnsafeSpaceServiceServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to SpaceServiceServer will
+// result in compilation errors.
+type UnsafeSpaceServiceServer interface {
+	mustEmbedUnimplementedSpaceServiceServer()
+}
+
+func RegisterSpaceServiceServer(s grpc.ServiceRegistrar, srv SpaceServiceServer) {
+	// If the following call panics, it indicates UnimplementedSpaceServiceServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&SpaceService_ServiceDesc, srv)
+}
+
+func _SpaceService_MeasureSpace_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MeasureSpaceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SpaceServiceServer).MeasureSpace(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: SpaceService_MeasureSpace_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SpaceServiceServer).MeasureSpace(ctx, req.(*MeasureSpaceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// SpaceService_ServiceDesc is the grpc.ServiceDesc for SpaceService service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var SpaceService_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "hastate.v1.SpaceService",
+	HandlerType: (*SpaceServiceServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "MeasureSpace",
+			Handler:    _SpaceService_MeasureSpace_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "hastate/v1/internal.proto",
+}

@@ -166,6 +166,7 @@ var methods = []Method{
 		Deadline: DefaultDeadline,
 		Mutates:  true,
 	},
+	{Name: peerpb.SpaceService_MeasureSpace_FullMethodName, Audience: Peer, Deadline: DefaultDeadline},
 	{Name: peerpb.RankService_OrderRank_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
 	{Name: peerpb.PeerService_CancelDrain_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
 	{Name: peerpb.PeerService_Forward_FullMethodName, Audience: Peer, Mutates: true},

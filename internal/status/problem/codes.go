@@ -20,6 +20,7 @@ const (
 	DiskStalled          Code = "disk-stalled"
 	DiskSlow             Code = "disk-slow"
 	DiskLowSpace         Code = "disk-low-space"
+	StoreFull            Code = "store-full"
 	DataDirectoryMissing Code = "data-directory-missing"
 	CertificateRevoked   Code = "certificate-revoked"
 	CertificateInvalid   Code = "certificate-invalid"
@@ -148,7 +149,8 @@ var catalog = []kind{
 	{code: DiskFailed, scope: perHost, follows: []Code{DiskFull}},
 	{code: DiskStalled, scope: perHost, follows: []Code{DiskFull, DiskFailed}},
 	{code: DiskSlow, scope: perHost, follows: []Code{DiskFull, DiskFailed, DiskStalled}},
-	{code: DiskLowSpace, scope: perHost, follows: []Code{DiskFull}},
+	{code: StoreFull, scope: perHost},
+	{code: DiskLowSpace, scope: perHost, follows: []Code{DiskFull, StoreFull}},
 	{code: DataDirectoryMissing},
 	{code: CertificateRevoked},
 	{code: CertificateInvalid, scope: perHost},
