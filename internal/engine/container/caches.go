@@ -24,19 +24,8 @@ func (r *Run) CacheWarning(dir, variable, inherited string) string {
 			dir = value
 		}
 	}
-	var targets []string
-	for _, volume := range r.Values("-v", "--volume") {
-		if parts := strings.Split(volume, ":"); len(parts) > 1 { // an anonymous volume is removed too
-			targets = append(targets, parts[1])
-		}
-	}
-	for _, mount := range r.Values("--mount") {
-		if m := mountTarget.FindStringSubmatch(mount); m != nil && !strings.Contains(mount, "type=tmpfs") {
-			targets = append(targets, m[1])
-		}
-	}
-	for _, target := range targets {
-		if strings.HasPrefix(path.Clean(dir)+"/", path.Clean(target)+"/") {
+	for target := range r.mounts() { // an anonymous volume is removed too
+		if strings.HasPrefix(path.Clean(dir)+"/", target+"/") {
 			return ""
 		}
 	}

@@ -1,0 +1,175 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package identify
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/engine/identity"
+	"github.com/hastate/hastate/internal/engine/preset"
+	"github.com/hastate/hastate/internal/engine/weights"
+)
+
+// maxName bounds the name of a model, in bytes.
+const maxName = 200
+
+// engineCommand matches the command of a server that reports the path of its weights.
+var engineCommand = regexp.MustCompile(`(?i)vllm|sglang|llama`)
+
+var errReplaced = errors.New("the files have changed since the server started")
+
+// identify updates the record. mayBeNew is set if the server may have restarted since the last call.
+func (w *Watcher) identify(ctx context.Context, mayBeNew bool) {
+	last := *w.last.Load()
+	server := process{id: last.Process}
+	if mayBeNew {
+		server = w.findProcess()
+	}
+	isNew := server.id != last.Process
+	if isNew {
+		last = record{Process: server.id}
+		w.store(last) // the old identity must not outlive its process, however long the rest takes
+	}
+
+	limited, cancel := context.WithTimeout(ctx, interval)
+	defer cancel()
+	described, err := w.cfg.Attach.Describe(limited, w.described)
+	if err != nil && !isNew {
+		return // it may be busy
+	}
+	w.described = described
+	var loaded preset.Description
+	if len(described) > 0 {
+		loaded = described[0]
+	}
+
+	next := record{Process: server.id, Source: loaded.Source}
+	switch {
+	case loaded.Digest != "":
+		next.Identity = ofStore(described)
+	case !isNew && server.id != (processID{}) && loaded.Source == last.Source:
+		return // it keeps the weights that it has loaded
+	default:
+		if !mayBeNew && server.id != (processID{}) {
+			server = w.findProcess()
+		}
+		next.Identity = w.ofLoaded(ctx, server, loaded)
+	}
+	if ctx.Err() == nil {
+		w.store(next)
+	}
+}
+
+// ofStore returns the identity of a server that has a store of models.
+func ofStore(models []preset.Description) (id identity.Identity) {
+	for _, model := range models[:min(len(models), identity.MaxModels)] {
+		stored := identity.Model{
+			Name:     input.Clean(model.Source, maxName),
+			Reported: hash(model.Facts),
+			Digest:   input.Clean(model.Digest, maxName),
+		}
+		if model.Blobs != "" {
+			stored.Files = "blobs:" + hash(model.Blobs)
+		}
+		id = append(id, stored)
+	}
+	return id
+}
+
+// ofLoaded returns the identity of a server that has loaded one model.
+func (w *Watcher) ofLoaded(ctx context.Context, server process, loaded preset.Description) identity.Identity {
+	source, files := server.findFiles(loaded.Source)
+	model := identity.Model{
+		Name:     input.Clean(weights.Name(source, server.Command), maxName),
+		Reported: hash(loaded.Facts),
+	}
+	if len(files) > 0 {
+		var err error
+		model.Files, err = fingerprint(ctx, server, files, w.loadedBy(server, source))
+		if err != nil {
+			w.cfg.Logger.Info("cannot identify the model server's weights by their files", "error", err)
+		}
+	}
+	if source == "" || model.Files == "" && model.Reported == "" {
+		return nil
+	}
+	return identity.Identity{model}
+}
+
+// findFiles returns the source of a server's model, and its files if they can be found. reported is the
+// source that the server has named, or empty.
+func (p process) findFiles(reported string) (source string, files []string) {
+	if p.HostPath == nil {
+		return reported, nil
+	}
+	if reported != "" {
+		// The process may only forward to a server that has other files under the same path.
+		command := strings.Join(p.Command, " ")
+		if !engineCommand.MatchString(command) && !strings.Contains(command, path.Base(reported)) {
+			return reported, nil
+		}
+		return reported, p.Files(reported)
+	}
+	for _, source := range weights.Sources(p.Command) {
+		if files := p.Files(source); len(files) > 0 {
+			return source, files
+		}
+	}
+	return "", nil
+}
+
+// loadedBy returns the time after which a change to a source's files has not reached the server. That is
+// its start, unless it may have downloaded them and has only just come up.
+func (w *Watcher) loadedBy(server process, source string) time.Time {
+	command := server.Command
+	if w.cfg.Launcher != nil {
+		_, command = w.cfg.Launcher.Launched() // a script may download, and then become the server
+	}
+	mustExist := slices.Contains(weights.Paths(command), path.Clean(source))
+	if mustExist || server.started.Before(w.opened) {
+		return server.started
+	}
+	return time.Now()
+}
+
+// fingerprint covers a model's files and the server's additions to it, unless they are newer than
+// loadedBy.
+func fingerprint(ctx context.Context, server process, files []string, loadedBy time.Time) (string, error) {
+	sum, err := weights.Fingerprint(ctx, files)
+	if err != nil {
+		return "", err
+	}
+	for _, addition := range weights.Additions(server.Command) {
+		more := server.Files(addition)
+		part, err := weights.Fingerprint(ctx, more)
+		if err != nil {
+			return "", fmt.Errorf("%s: %w", addition, err)
+		}
+		method, _, _ := strings.Cut(sum, ":")
+		sum = method + ":" + hash(sum+part)
+		files = slices.Concat(files, more)
+	}
+
+	// This check comes last, so that it also finds a change during the reading.
+	if slices.ContainsFunc(files, func(file string) bool { return changedSince(file, loadedBy) }) {
+		return "", errReplaced
+	}
+	return sum, nil
+}
+
+// hash returns "" for "".
+func hash(text string) string {
+	if text == "" {
+		return ""
+	}
+	return fmt.Sprintf("%.12x", sha256.Sum256([]byte(text)))
+}

@@ -1,0 +1,52 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package identify
+
+import (
+	"time"
+
+	"github.com/hastate/hastate/internal/base/sockets"
+	"github.com/hastate/hastate/internal/engine/container"
+	"github.com/hastate/hastate/internal/engine/weights"
+)
+
+// processID tells a process from all others that a host has had.
+type processID struct {
+	Boot string `json:"boot"`
+	PID  int    `json:"pid"`
+	// Ticks is the time of its start, since the boot.
+	Ticks uint64 `json:"ticks"`
+}
+
+// process is a running model server. The zero value is one that this node cannot see: it is on another
+// host, or belongs to another user.
+type process struct {
+	weights.Server
+	id      processID
+	started time.Time
+}
+
+func (w *Watcher) findProcess() process {
+	if sockets.Substituted() {
+		return process{} // the kernel's ports are not those of the in-memory network
+	}
+	if w.cfg.Launcher != nil {
+		pid, command := w.cfg.Launcher.Launched()
+		if run, _ := container.Parse(command); run != nil {
+			return inContainer(pid, run)
+		}
+	}
+	return listenerAt(w.cfg.Address)
+}
+
+// inContainer returns the server that a command runs. Its own process belongs to the runtime, so the one
+// that keeps it stands in.
+func inContainer(keeper int, run *container.Run) process {
+	server := processOf(keeper)
+	server.Server = weights.Server{
+		Command:  append([]string{run.Image}, run.Args...),
+		Environ:  run.Environ(),
+		HostPath: run.HostPath,
+	}
+	return server
+}

@@ -1,0 +1,164 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package identify finds out which weights a node's model server has loaded.
+//
+// It asks the server, finds its process, and takes the fingerprint of the files. That is done once for
+// each process, and kept in the data directory: the files may be replaced while the server runs.
+package identify
+
+import (
+	"context"
+	"encoding/json"
+	"log/slog"
+	"os"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/hastate/hastate/internal/base/fsutil"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/engine/identity"
+	"github.com/hastate/hastate/internal/engine/preset"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+const (
+	// interval is how often a running server is asked. Some change their models without a restart.
+	interval = 10 * time.Second
+	// patience is how long a server that has come up is kept from requests until it is identified.
+	patience = 3 * time.Second
+)
+
+// Launcher is an instance whose server this node starts.
+type Launcher interface {
+	// Launched returns a process that lives as long as the running server, and the server's command.
+	Launched() (pid int, command []string)
+}
+
+// Config says which server a Watcher identifies.
+type Config struct {
+	Attach adapter.Config
+	// Address is the host:port on which it takes requests.
+	Address string
+	// Launcher is nil unless this node starts it.
+	Launcher Launcher
+	// File keeps the result.
+	File string
+	// OnChange gets each new identity. It must not block.
+	OnChange func(identity.Identity)
+	Logger   *slog.Logger
+}
+
+// record is the content of Config.File. If that is missing or damaged, the server is identified again.
+type record struct {
+	// Process is zero if it was not found.
+	Process processID `json:"process"`
+	// Source is the one that the server has reported, or empty.
+	Source   string            `json:"source"`
+	Identity identity.Identity `json:"identity"`
+}
+
+// Watcher is an instance that is identified before it is reported as ready.
+type Watcher struct {
+	adapter.Instance
+	cfg Config
+	// opened is when this node began to watch.
+	opened time.Time
+	// requests takes a channel, which is closed when a server that has come up is identified.
+	requests chan chan struct{}
+	// up is set while the server has its weights, and no version.
+	up   atomic.Bool
+	last atomic.Pointer[record]
+	// described is the server's last description. Only Run uses it.
+	described []preset.Description
+}
+
+// NewWatcher wraps an instance, and passes the identity that it last had to cfg.OnChange.
+func NewWatcher(in adapter.Instance, cfg Config) *Watcher {
+	w := &Watcher{Instance: in, cfg: cfg, opened: time.Now(), requests: make(chan chan struct{}, 1)}
+	var saved record
+	if data, err := os.ReadFile(cfg.File); err != nil || json.Unmarshal(data, &saved) != nil {
+		saved = record{}
+	}
+	w.last.Store(&saved)
+	cfg.OnChange(saved.Identity)
+	return w
+}
+
+// Watch implements adapter.Instance.
+func (w *Watcher) Watch(ctx context.Context, report func(adapter.Status)) error {
+	return w.Instance.Watch(ctx, func(status adapter.Status) {
+		up := hasWeights(status)
+		wasUp := w.up.Swap(up)
+
+		// A process that is known tells of a restart, even of one between two health checks.
+		mayBeNew := !wasUp
+		if known := w.last.Load().Process; up && known != (processID{}) {
+			mayBeNew = !known.isRunning()
+		}
+		if up && mayBeNew {
+			w.awaitIdentity(ctx)
+		}
+		report(status)
+	})
+}
+
+func hasWeights(status adapter.Status) bool {
+	hasModel := status.State == pb.InstanceState_INSTANCE_STATE_READY ||
+		status.State == pb.InstanceState_INSTANCE_STATE_WARM
+	return hasModel && !status.Stopped
+}
+
+// awaitIdentity has Run identify the server. It does not wait while an earlier request is pending, as
+// on a disk that hangs.
+func (w *Watcher) awaitIdentity(ctx context.Context) {
+	done := make(chan struct{})
+	select {
+	case w.requests <- done:
+	default:
+		return
+	}
+	select {
+	case <-done:
+	case <-time.After(patience):
+	case <-ctx.Done():
+	}
+}
+
+// Run identifies the server until ctx ends.
+func (w *Watcher) Run(ctx context.Context) error {
+	ticker := time.NewTicker(interval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case done := <-w.requests:
+			const mayBeNew = true
+			w.identify(ctx, mayBeNew)
+			close(done)
+		case <-ticker.C:
+			if w.up.Load() {
+				const mayBeNew = false
+				w.identify(ctx, mayBeNew)
+			}
+		}
+	}
+}
+
+// store makes a record the current one.
+func (w *Watcher) store(next record) {
+	last := w.last.Swap(&next)
+	sameIdentity := slices.Equal(last.Identity, next.Identity)
+	if !sameIdentity {
+		w.cfg.OnChange(next.Identity)
+	}
+	nothingToKeep := len(next.Identity) == 0 && next.Source == ""
+	if sameIdentity && (nothingToKeep || last.Process == next.Process && last.Source == next.Source) {
+		return
+	}
+	data, _ := json.Marshal(next) // it has only strings and numbers
+	if err := fsutil.WriteFile(w.cfg.File, append(data, '\n')); err != nil {
+		w.cfg.Logger.Warn("cannot save the identity of the model server's weights", "error", err)
+	}
+}
