@@ -49,7 +49,7 @@ func (n *Node) urgentRoutes() string {
 		return ""
 	}
 	_, leader := n.Leader()
-	parts := []any{leader != "", n.gate.Retiring(), n.gates.replaced.Load()}
+	parts := []any{leader != "", n.gate.Retiring(), n.gates.replaced.Load(), n.weights.Changes()}
 	for _, group := range n.routedGroups() {
 		parts = append(parts, groupsSeen{n}.Primary(group))
 	}

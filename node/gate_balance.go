@@ -25,7 +25,7 @@ import (
 func (s groupsSeen) members(group string) []string {
 	g, _ := s.n.machine.Group(group)
 	r, _ := s.n.machine.Rollout(group)
-	instances := s.n.machine.Instances(group)
+	instances := s.comparable(g)
 	offSite := s.n.members.OffSite()
 	primary := election.LastHolder(g)
 	if primary == "" {
@@ -37,8 +37,9 @@ func (s groupsSeen) members(group string) []string {
 	})
 	slices.Sort(nodes)
 	if !rollout.Active(r) {
-		model := s.poolModel(group, append([]string{primary}, nodes...))
-		nodes = slices.DeleteFunc(nodes, func(id string) bool { return s.model(group, id) != model })
+		weights := s.n.weights.Group(group)
+		model := weights.Version(s.poolModel(group, append([]string{primary}, nodes...)))
+		nodes = slices.DeleteFunc(nodes, func(id string) bool { return weights.Version(s.model(group, id)) != model })
 	}
 	in, _ := s.n.machine.Instance(group, primary)
 	if in.GetModel() != nil || in.GetState() == pb.InstanceState_INSTANCE_STATE_READY {

@@ -19,6 +19,7 @@ type poolCache struct {
 type cachedPool struct {
 	applied   uint64
 	lastModel string
+	weights   uint64
 	members   []string
 }
 
@@ -33,10 +34,11 @@ func (c *poolCache) members(group string) []string {
 	// index, but not older.
 	applied, _ := n.machine.Applied()
 	lastModel := n.lastModels.of(group)
+	weights := n.weights.Changes()
 	cached, _ := c.pools.Load(group)
 	pool, ok := cached.(cachedPool)
-	if !ok || pool.applied != applied || pool.lastModel != lastModel {
-		pool = cachedPool{applied, lastModel, c.groups.members(group)}
+	if !ok || pool.applied != applied || pool.lastModel != lastModel || pool.weights != weights {
+		pool = cachedPool{applied, lastModel, weights, c.groups.members(group)}
 		c.pools.Store(group, pool)
 	}
 	return slices.Clone(pool.members)

@@ -23,21 +23,22 @@ const (
 // lead does everything that only the leader does, for one term.
 func (n *Node) lead(ctx context.Context, term uint64) error {
 	coordinator, err := coordinate.New(coordinate.Config{
-		NodeID:       n.cfg.NodeID,
-		Term:         term,
-		Nominations:  &n.nominations,
-		State:        n.machine,
-		StoredAt:     n.dir.Log.StoredAt,
-		LoggedBy:     n.dir.Found.LoggedBy,
-		Promises:     n.promises,
-		FeatureLevel: n.machine.FeatureLevel,
-		LastModel:    n.lastModels.of,
-		OffSite:      n.members.OffSite,
-		Proposer:     n.proposer,
-		Peers:        peers{n},
-		Profile:      n.cfg.Profile,
-		Clock:        n.cfg.Clock,
-		Logger:       n.log,
+		NodeID:        n.cfg.NodeID,
+		Term:          term,
+		Nominations:   &n.nominations,
+		State:         n.machine,
+		StoredAt:      n.dir.Log.StoredAt,
+		LoggedBy:      n.dir.Found.LoggedBy,
+		Promises:      n.promises,
+		FeatureLevel:  n.machine.FeatureLevel,
+		LastModel:     n.lastModels.of,
+		WeightsDiffer: n.weightsDiffer,
+		OffSite:       n.members.OffSite,
+		Proposer:      n.proposer,
+		Peers:         peers{n},
+		Profile:       n.cfg.Profile,
+		Clock:         n.cfg.Clock,
+		Logger:        n.log,
 	})
 	if err != nil {
 		return err

@@ -30,6 +30,9 @@ var errNobodyLeft = errors.New("no node is available for a handover")
 // drain and the cluster is whole, then leadership.
 func (n *Node) leave(cause error) {
 	began := time.Now()
+	if !errors.Is(cause, ErrReload) && !errors.Is(cause, ErrServerEnded) {
+		n.finishUnmovable()
+	}
 	limited, cancel := context.WithTimeout(context.Background(), n.leaveTimeout())
 	defer cancel()
 	ctx, end := context.WithCancelCause(limited)

@@ -84,7 +84,8 @@ func listeningSockets(address string) (sockets []string) {
 	v6, _ := fs.NetTCP6() // the host may have no IPv6
 	for _, row := range slices.Concat(v4, v6) {
 		const listening = 0x0A
-		hasAddress := slices.ContainsFunc(ips, row.LocalAddr.Equal) || row.LocalAddr.IsUnspecified() && ips[0].IsLoopback()
+		hasAddress := slices.ContainsFunc(ips, row.LocalAddr.Equal) ||
+			row.LocalAddr.IsUnspecified() && ips[0].IsLoopback()
 		if row.St == listening && hasAddress && strconv.FormatUint(row.LocalPort, 10) == port {
 			sockets = append(sockets, fmt.Sprintf("socket:[%d]", row.Inode))
 		}

@@ -66,7 +66,7 @@ type Watcher struct {
 	opened time.Time
 	// requests takes a channel, which is closed when a server that has come up is identified.
 	requests chan chan struct{}
-	// up is set while the server has its weights, and no version.
+	// up is set while the server has its weights.
 	up   atomic.Bool
 	last atomic.Pointer[record]
 	// described is the server's last description. Only Run uses it.

@@ -14,6 +14,8 @@ type Group struct {
 	Servers map[string]Identity `json:",omitempty"`
 	// Mixed is set if some of them differ.
 	Mixed bool `json:",omitempty"`
+	// Primary is the current or last primary, whose weights are the group's. It is set only with Mixed.
+	Primary string `json:",omitempty"`
 	// Aliases maps a digest to the lowest one of an equal model.
 	Aliases map[string]string `json:",omitempty"`
 }
@@ -58,6 +60,23 @@ func (g Group) Version(version string) string { return cmp.Or(g.Aliases[version]
 // Differ reports whether two nodes' servers differ in any model.
 func (g Group) Differ(node, other string) bool {
 	return g.Mixed && len(g.Servers[node].Differences(g.Servers[other])) > 0
+}
+
+// IsOutsider reports whether a node's server differs from the primary's in any model.
+func (g Group) IsOutsider(node string) bool { return g.Differ(node, g.Primary) }
+
+// Renamed returns a copy with other names for the nodes.
+func (g Group) Renamed(rename func(node string) string) Group {
+	servers := g.Servers
+	if servers == nil {
+		return g
+	}
+	g.Servers = make(map[string]Identity, len(servers))
+	for node, id := range servers {
+		g.Servers[rename(node)] = id
+	}
+	g.Primary = rename(g.Primary)
+	return g
 }
 
 // Agreeing returns the nodes that may share the requests for a model. nodes are in the order of their

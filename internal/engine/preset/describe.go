@@ -61,7 +61,12 @@ func (s *llamacpp) Describe(ctx context.Context, _ []Description) ([]Description
 	}
 
 	model := Description{Source: props.Get("model_path").Str}
-	facts := []int64{meta.Get("n_vocab").Int(), meta.Get("n_embd").Int(), meta.Get("n_params").Int(), meta.Get("size").Int()}
+	facts := []int64{
+		meta.Get("n_vocab").Int(),
+		meta.Get("n_embd").Int(),
+		meta.Get("n_params").Int(),
+		meta.Get("size").Int(),
+	}
 	if !slices.Contains(facts, 0) {
 		model.Facts = fmt.Sprint(facts)
 	}

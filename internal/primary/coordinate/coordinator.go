@@ -95,6 +95,8 @@ type Config struct {
 	// LastModel returns the name of the model with which a group was last served, or "". It may be
 	// nil.
 	LastModel func(group string) string
+	// WeightsDiffer reports whether two nodes' servers are known to have different weights. It may be nil.
+	WeightsDiffer func(group, node, other string) bool
 	// OffSite returns the off-site replicas; nil: there are none.
 	OffSite  func() eligibility.OffSite
 	Proposer Proposer

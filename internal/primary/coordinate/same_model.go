@@ -24,6 +24,10 @@ func (c *Coordinator) preferLastModel(g *pb.Group, ranked []election.Candidate) 
 	last := cmp.Or(c.cfg.LastModel(g.GetName()), names[election.LastHolder(g)])
 	differs := func(cand election.Candidate) int {
 		if name := names[cand.NodeID]; last != "" && name != "" && name != last {
+			return 2
+		}
+		// Other weights change what clients get, and cannot continue the last primary's streams.
+		if c.cfg.WeightsDiffer != nil && c.cfg.WeightsDiffer(g.GetName(), cand.NodeID, election.LastHolder(g)) {
 			return 1
 		}
 		return 0

@@ -76,18 +76,25 @@ func (r *Request) Usable(servers []balance.Server) []balance.Server {
 func (r *Request) fitting(servers []balance.Server) []balance.Server {
 	p := r.pool
 
-	// Some requests need the primary's version, and a stream needs the version that began it.
+	// A stream needs the model that began it. Anything else gets the pool's weights.
+	model := r.exchange.Info.ModelName
+	output, hasOutput := r.attempts.OutputModel()
+	continues := func(s balance.Server) bool { return output.Matches(p.served(s.Node, model)) }
+	if hasOutput && r.mayTry(servers, continues) {
+		servers = only(servers, continues)
+	} else {
+		servers = p.withOneSetOfWeights(servers, model)
+	}
+
+	// Some requests need the primary's version.
 	if needsOneVersion(r.exchange) {
 		version := p.primaryVersion(servers)
 		servers = only(servers, func(s balance.Server) bool { return p.version(s.Node) == version })
-	} else if version, hasOutput := r.attempts.OutputVersion(); hasOutput {
-		servers = r.prefer(servers, func(s balance.Server) bool { return p.version(s.Node) == version })
 	}
 
 	servers = only(servers, r.refusals.allow)
 
 	// If some server lists the requested model, skip those that are known to lack it.
-	model := r.exchange.Info.ModelName
 	if model != "" && slices.ContainsFunc(servers, func(s balance.Server) bool { return s.Lists(model) }) {
 		servers = r.prefer(servers, func(s balance.Server) bool { return !s.Lacks(model) })
 	}
@@ -140,12 +147,15 @@ func only(servers []balance.Server, fits func(balance.Server) bool) []balance.Se
 // prefer removes the servers that do not fit, unless that leaves none that the request may try now.
 // The request then goes to one of the others, and gets that server's own response.
 func (r *Request) prefer(servers []balance.Server, fits func(balance.Server) bool) []balance.Server {
-	for _, server := range servers {
-		if fits(server) && !r.attempts.Avoids(server.Node) {
-			return only(servers, fits)
-		}
+	if r.mayTry(servers, fits) {
+		return only(servers, fits)
 	}
 	return servers
+}
+
+// mayTry reports whether one of the servers fits, and has not just failed the request.
+func (r *Request) mayTry(servers []balance.Server, fits func(balance.Server) bool) bool {
+	return slices.ContainsFunc(servers, func(s balance.Server) bool { return fits(s) && !r.attempts.Avoids(s.Node) })
 }
 
 // twoVersions reports whether a rollout has reached some of the servers, but not all.
@@ -186,15 +196,15 @@ func (p *Pool) primaryVersion(servers []balance.Server) string {
 }
 
 // CanContinue returns a function that reports whether one of others could take over a stream of a
-// model version. from is the report of the server that the stream would leave.
+// model. from is the report of the server that the stream would leave.
 func (p *Pool) CanContinue(
 	from balance.Report,
 	others []balance.Server,
-) func(request *exchange.Exchange, version string) bool {
-	return func(request *exchange.Exchange, version string) bool {
+) func(request *exchange.Exchange, output routing.Served) bool {
+	return func(request *exchange.Exchange, output routing.Served) bool {
 		model := request.Info.ModelName
 		for _, other := range others {
-			if p.version(other.Node) != version {
+			if !output.Matches(p.served(other.Node, model)) {
 				continue
 			}
 			// A server that does not list the requested model is ruled out only if the current
@@ -213,7 +223,7 @@ func (p *Pool) NextForSession() (node string, ok bool) {
 	p.lastUsed.Store(time.Now().UnixNano())
 
 	// As with unary calls, a client must not see two model versions during a rollout.
-	servers := p.Servers()
+	servers := p.withOneSetOfWeights(p.Servers(), "")
 	version := p.primaryVersion(servers)
 	servers = only(servers, func(s balance.Server) bool { return p.isWorking(s) && p.version(s.Node) == version })
 	if len(servers) == 0 {

@@ -106,11 +106,16 @@ func New(cfg *exchange.Config, group string, local *serverside.Server, gates *pe
 func (p *Pool) members() []string { return p.cfg.Cluster.Members(p.group) }
 
 // version returns the model version of a node's server.
-func (p *Pool) version(node string) string { return p.cfg.Cluster.Model(p.group, node) }
+func (p *Pool) version(node string) string { return p.served(node, "").Version }
 
-// HasVersion reports whether a member has a model version.
-func (p *Pool) HasVersion(version string) bool {
-	return slices.ContainsFunc(p.members(), func(node string) bool { return p.version(node) == version })
+// served returns the model with which a node's server answers a request for a model's name.
+func (p *Pool) served(node, name string) routing.Served {
+	return p.cfg.Cluster.Served(p.group, node, name)
+}
+
+// HasModel reports whether a member could continue the output of a model, which a request has named.
+func (p *Pool) HasModel(model routing.Served, name string) bool {
+	return slices.ContainsFunc(p.members(), func(node string) bool { return model.Matches(p.served(node, name)) })
 }
 
 // host returns the host in the address of a node's gate, or "".
@@ -154,6 +159,9 @@ func (p *Pool) Servers() []balance.Server {
 	}
 	if len(servers) == 0 {
 		servers = p.leastTroubled(troubled)
+	} else if len(troubled) > 0 && !slices.ContainsFunc(servers, p.isInsider) {
+		// Servers with other weights are no substitute.
+		servers = append(p.leastTroubled(only(troubled, p.isInsider)), servers...)
 	}
 	balance.MarkDegraded(servers)
 	return servers

@@ -36,11 +36,11 @@ func configOf(cluster addresses) *exchange.Config {
 // failedAt are the Attempts of a request that some nodes have just failed.
 type failedAt []string
 
-func (f failedAt) Avoids(node string) bool     { return slices.Contains(f, node) }
-func (f failedAt) HasFailed(node string) bool  { return slices.Contains(f, node) }
-func (f failedAt) Failures() []string          { return f }
-func (failedAt) OutputVersion() (string, bool) { return "", false }
-func (failedAt) Rival() (string, bool)         { return "", false }
+func (f failedAt) Avoids(node string) bool           { return slices.Contains(f, node) }
+func (f failedAt) HasFailed(node string) bool        { return slices.Contains(f, node) }
+func (f failedAt) Failures() []string                { return f }
+func (failedAt) OutputModel() (routing.Served, bool) { return routing.Served{}, false }
+func (failedAt) Rival() (string, bool)               { return "", false }
 
 // newPair returns a pool of n1 and n2, which send the given reports. It needs synctest.
 func newPair(t *testing.T, reports map[string]balance.Report) *Pool {

@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate/internal/gate/clientside/queue"
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/protocol"
+	"github.com/hastate/hastate/internal/gate/routing"
 )
 
 const (
@@ -42,9 +43,8 @@ type Attempts interface {
 	HasFailed(node string) bool
 	// Failures returns the node of each target that has failed the request, in the pool or outside it.
 	Failures() []string
-	// OutputVersion returns the model version of the output that the client has, or false if it has
-	// none.
-	OutputVersion() (string, bool)
+	// OutputModel returns the model of the output that the client has, or false if it has none.
+	OutputModel() (routing.Served, bool)
 	// Rival returns the node of the running attempt that this request races, or false.
 	Rival() (string, bool)
 }
@@ -188,8 +188,9 @@ func (p *Pool) priorityOrder(servers []balance.Server) kinds.PriorityOrder {
 
 // assign completes the placement at a node. servers are the request's candidates, the best first.
 func (r *Request) assign(node string, servers []balance.Server) {
-	// The server's gate refuses the request if the server has another version by now.
-	r.Model = r.pool.version(node)
+	// The server's gate refuses the request if the server has another model by now.
+	r.Model = r.pool.cfg.Cluster.Model(r.pool.group, node)
+	r.Weights = r.pool.expectedWeights(node, r.exchange.Info.ModelName)
 	// The members of a large pool are polled rarely, so their responses must report the load.
 	r.WantsLoad = len(servers) > smallPool
 	r.Yields = r.standing.Yields()

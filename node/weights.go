@@ -1,0 +1,161 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package node
+
+import (
+	"context"
+	"fmt"
+	"net/url"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/engine/identify"
+	"github.com/hastate/hastate/internal/engine/identity"
+	"github.com/hastate/hastate/internal/peerpb"
+	"github.com/hastate/hastate/internal/status/problem"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// serverWeights is what a node knows about the weights of its own servers and the others'.
+type serverWeights struct {
+	identity.Table
+	// watchers identify the local servers, by group.
+	watchers map[string]*identify.Watcher
+}
+
+// identifyWeights returns an instance whose weights the cluster learns. inner is the one that it wraps.
+// A server with a version needs no other identity.
+func (n *Node) identifyWeights(in InstanceConfig, attached, inner adapter.Instance) adapter.Instance {
+	if in.Version != nil || in.Attach.Kind == adapter.KindGRPC {
+		return attached
+	}
+	launcher, _ := inner.(identify.Launcher)
+	watcher := identify.NewWatcher(attached, identify.Config{
+		Attach:   in.Attach,
+		Address:  in.Address,
+		Launcher: launcher,
+		File:     n.dir.File("weights-" + url.PathEscape(in.Group) + ".json"),
+		Logger:   n.log.With("group", in.Group),
+		OnChange: func(id identity.Identity) {
+			n.weights.Set(n.cfg.NodeID, in.Group, id)
+			n.discovery.GreetSoon("")
+		},
+	})
+	if n.weights.watchers == nil {
+		n.weights.watchers = map[string]*identify.Watcher{}
+	}
+	n.weights.watchers[in.Group] = watcher
+	return watcher
+}
+
+// learnPeer implements discovery.Config.OnHello.
+func (n *Node) learnPeer(hello *peerpb.HelloRequest) {
+	// The weights come first, because the gate makes the node's server usable.
+	if mine := n.dir.Identity.ClusterID(); mine != "" && hello.GetClusterId() == mine {
+		n.weights.Learn(hello.GetNodeId(), hello.GetBootId(), hello.GetWeights())
+	}
+	n.learnGate(hello)
+}
+
+// forgetPeer implements discovery.Config.OnForget.
+func (n *Node) forgetPeer(node string) {
+	n.gates.forget(node)
+	n.weights.Forget(node)
+}
+
+// weightsDiffer implements coordinate.Config.WeightsDiffer.
+func (n *Node) weightsDiffer(group, node, other string) bool {
+	return n.weights.Group(group).Differ(node, other)
+}
+
+// weights implements routing.Live.Weights.
+func (s groupsSeen) weights(group string) identity.Group {
+	weights := s.n.weights.Group(group)
+	if weights.Mixed {
+		g, _ := s.n.machine.Group(group)
+		weights.Primary = election.LastHolder(g)
+	}
+	return weights
+}
+
+// comparable returns a group's instances with one digest for equal models, unless the group requires
+// a certain one.
+func (s groupsSeen) comparable(g *pb.Group) []*pb.Instance {
+	if g == nil {
+		return nil
+	}
+	instances := s.n.machine.Instances(g.GetName())
+	aliases := s.n.weights.Group(g.GetName()).Aliases
+	if len(aliases) == 0 || g.GetDesiredModel() != nil {
+		return instances
+	}
+	instances = slices.Clone(instances)
+	for i, in := range instances {
+		if digest := aliases[in.GetModel().GetDigest()]; digest != "" {
+			instances[i] = proto.CloneOf(in)
+			instances[i].Model.Digest = digest
+		}
+	}
+	return instances
+}
+
+// weightsProblems names the local servers whose weights lose to another's.
+func (n *Node) weightsProblems() (problems []problem.Problem) {
+	self := n.cfg.NodeID
+	for _, in := range n.cfg.Instances {
+		groups := groupsSeen{n}
+		weights := groups.weights(in.Group)
+		if !weights.Mixed || n.holders[in.Group].Status().Status.Stopped {
+			continue // a stopped server may have other files by its next start
+		}
+
+		// The primary has precedence, and then the pool's order.
+		for _, other := range append([]string{weights.Primary}, groups.members(in.Group)...) {
+			if other == self {
+				break
+			}
+			names := weights.Servers[self].Differences(weights.Servers[other])
+			if len(names) == 0 {
+				continue
+			}
+			model := fmt.Sprintf("%q", names[0])
+			if len(names) > 1 {
+				model += fmt.Sprintf(" and %d more", len(names)-1)
+			}
+			const advice = "give both the same files and restart the wrong one, or if they differ on purpose, "
+			problems = append(problems, problem.New(problem.ServerWeightsDiffer, problem.Server(in.Group, self),
+				"the model server of group %s on %s has other weights for %s than the one on %s, "+
+					"and shares no requests with it", in.Group, self, model, other).
+				Fix(advice+"give both the same --instance-version").
+				FixInFleet(advice+"give the model a version in fleet.yaml"))
+			break
+		}
+	}
+	return problems
+}
+
+// finishUnmovable lets running requests finish before a stop, if all servers that would take them over have
+// other weights. New balanced requests go to those meanwhile.
+func (n *Node) finishUnmovable() {
+	groups := groupsSeen{n}
+	isLastOfItsWeights := func(in InstanceConfig) bool {
+		others := append(groups.ready(in.Group), groups.Primary(in.Group).Node)
+		others = slices.DeleteFunc(others, func(id string) bool { return id == "" || id == n.cfg.NodeID })
+		agrees := func(id string) bool { return !n.weightsDiffer(in.Group, n.cfg.NodeID, id) }
+		return len(others) > 0 && !slices.ContainsFunc(others, agrees)
+	}
+	if !slices.ContainsFunc(n.cfg.Instances, isLastOfItsWeights) {
+		return
+	}
+
+	ctx, cancel := context.WithTimeout(context.Background(), n.cfg.Gate.StopTimeout)
+	defer cancel()
+	n.log.Info("stopping: waiting for the running requests, because the other model servers have other weights",
+		"timeout", n.cfg.Gate.StopTimeout)
+	if _, err := n.Drain(ctx); err != nil {
+		n.log.Warn("the model server is still busy", "error", err)
+	}
+}
