@@ -92,6 +92,7 @@ func (n *Node) openGate() error {
 			Inference:  groups.inference,
 			Kind:       groups.kind,
 			Model:      groups.model,
+			Weights:    groups.weights,
 		},
 	}
 	cfg.Traffic = &n.traffic
@@ -304,8 +305,9 @@ func (s groupsSeen) candidates(group string) []string {
 	g, _ := s.n.machine.Group(group)
 	r, _ := s.n.machine.Rollout(group)
 	ready := s.ready(group)
-	return slices.DeleteFunc(eligibility.Substitutes(g, r, s.n.machine.Instances(group), s.n.members.OffSite()),
-		func(id string) bool { return !slices.Contains(ready, id) })
+	weights := s.weights(group)
+	return slices.DeleteFunc(eligibility.Substitutes(g, r, s.comparable(g), s.n.members.OffSite()),
+		func(id string) bool { return !slices.Contains(ready, id) || weights.IsOutsider(id) })
 }
 
 // Peer implements routing.Cluster.
@@ -367,6 +369,7 @@ func (g *gates) forget(node string) {
 // helloToMember is hello with what only members of the cluster may know.
 func (n *Node) helloToMember() *peerpb.HelloRequest {
 	hello := n.discovery.Introduce()
+	hello.Weights = n.weights.Greeting(n.cfg.NodeID)
 	if n.gate != nil {
 		hello.Gate = &peerpb.Gate{
 			Address:           n.gateAdvertise(),

@@ -109,6 +109,7 @@ type Node struct {
 	trend trend.Record
 
 	lastModels lastModels
+	weights    serverWeights
 	// resumeSupport holds a *pb.ResumeSupport by group.
 	resumeSupport sync.Map
 	// exposure knows where the model servers listen.

@@ -79,8 +79,8 @@ func (n *Node) openRaft() (err error) {
 		Restore:         n.restoreFunc(),
 		RoleCertificate: auth.HasNodeRole(c.nodeCertificate()),
 		MemberHello:     n.helloToMember,
-		OnHello:         n.learnGate,
-		OnForget:        n.gates.forget,
+		OnHello:         n.learnPeer,
+		OnForget:        n.forgetPeer,
 		Clock:           c.Clock,
 		Logger:          n.log,
 	})
@@ -375,6 +375,7 @@ func (n *Node) openHolders() (err error) {
 		if in.Attach.Kind != adapter.KindGRPC {
 			attached = adapter.WithDigests(attached, n.machine.Model, in.Version)
 		}
+		attached = n.identifyWeights(in, attached, bare)
 		attached = n.openSpare(in.Group, attached, bare)
 		n.instances = append(n.instances, attached)
 		h, err := holder.New(holder.Config{

@@ -22,7 +22,7 @@ func (n *Node) problems() []problem.Problem {
 	problems := slices.Concat(
 		n.storageProblems(), n.discovery.Problems(), n.gateAddressProblems(n.discovery.Peers()),
 		n.recovery.Problems(), n.routes.Problems(), n.gate.Problems(), n.promotionProblems(),
-		n.taskProblems(), n.backups.Problems(), n.crashProblems(),
+		n.taskProblems(), n.backups.Problems(), n.crashProblems(), n.weightsProblems(),
 		withCode(problem.DataDirectoryMissing, n.dir.Problem()), n.revocationProblems(), n.removedHosts.problems(),
 	)
 	if n.cfg.Problems != nil {

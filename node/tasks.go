@@ -85,6 +85,9 @@ func (n *Node) addTasks() error {
 	}.Run)
 	add(tasks.NodeOptional, "raise the feature level", n.raiseFeatureLevel)
 	add(tasks.NodeOptional, "remember the primaries' models", n.watchLastModels)
+	for group, watcher := range n.weights.watchers {
+		add(tasks.NodeOptional, "identify the weights of "+group, watcher.Run)
+	}
 	add(tasks.NodeOptional, "remove former instances", n.removeFormerInstances)
 	add(tasks.NodeOptional, "store audit entries", n.storeAudit)
 	if n.moved {

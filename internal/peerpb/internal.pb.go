@@ -1248,8 +1248,10 @@ type HelloRequest struct {
 	DirectoryVersion string `protobuf:"bytes,24,opt,name=directory_version,json=directoryVersion,proto3" json:"directory_version,omitempty"`
 	// A gate in the caller's own directory was replaced, so the receiver should ask for it now.
 	DirectoryChanged bool `protobuf:"varint,25,opt,name=directory_changed,json=directoryChanged,proto3" json:"directory_changed,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The weights of its model servers, as identity.Table writes them. Only in what a member sends to another.
+	Weights       string `protobuf:"bytes,40,opt,name=weights,proto3" json:"weights,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HelloRequest) Reset() {
@@ -1413,6 +1415,13 @@ func (x *HelloRequest) GetDirectoryChanged() bool {
 		return x.DirectoryChanged
 	}
 	return false
+}
+
+func (x *HelloRequest) GetWeights() string {
+	if x != nil {
+		return x.Weights
+	}
+	return ""
 }
 
 // Directory is what a node knows of the replicas, which do not greet each other in a large cluster.
@@ -3901,7 +3910,7 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x17InstallSnapshotResponse\x12.\n" +
 	"\x06header\x18\x01 \x01(\v2\x16.hastate.v1.RaftHeaderR\x06header\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x18\n" +
-	"\asuccess\x18\x03 \x01(\bR\asuccess\"\x9a\x05\n" +
+	"\asuccess\x18\x03 \x01(\bR\asuccess\"\xb4\x05\n" +
 	"\fHelloRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x1d\n" +
@@ -3926,7 +3935,8 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x0freads_directory\x18\x16 \x01(\bR\x0ereadsDirectory\x12%\n" +
 	"\x0ewant_directory\x18\x17 \x01(\bR\rwantDirectory\x12+\n" +
 	"\x11directory_version\x18\x18 \x01(\tR\x10directoryVersion\x12+\n" +
-	"\x11directory_changed\x18\x19 \x01(\bR\x10directoryChanged\"\x95\x01\n" +
+	"\x11directory_changed\x18\x19 \x01(\bR\x10directoryChanged\x12\x18\n" +
+	"\aweights\x18( \x01(\tR\aweights\"\x95\x01\n" +
 	"\tDirectory\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x122\n" +
 	"\aentries\x18\x02 \x03(\v2\x18.hastate.v1.HelloRequestR\aentries\x12\x15\n" +

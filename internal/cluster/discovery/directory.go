@@ -26,6 +26,7 @@ type entry struct {
 	level           uint32
 	roleCertificate bool
 	gate            gateEntry
+	weights         string
 }
 
 // gateEntry is a peerpb.Gate in comparable form.
@@ -47,6 +48,7 @@ func entryOf(peer greeting) entry {
 		roleCertificate: peer.GetRoleCertificate(),
 	}
 	if req, ok := peer.(*peerpb.HelloRequest); ok {
+		info.weights = req.GetWeights()
 		info.gate = gateEntry{
 			address:     req.GetGate().GetAddress(),
 			pass:        req.GetGate().GetPass(),
@@ -68,6 +70,7 @@ func (e entry) hello() *peerpb.HelloRequest {
 		FeatureLevel:    e.level,
 		RoleCertificate: e.roleCertificate,
 		ReadsDirectory:  true,
+		Weights:         e.weights,
 	}
 	if e.gate.address != "" {
 		req.Gate = &peerpb.Gate{

@@ -9,6 +9,7 @@ import (
 
 	"github.com/hastate/hastate/internal/gate/clientside/pool"
 	"github.com/hastate/hastate/internal/gate/protocol"
+	"github.com/hastate/hastate/internal/gate/routing"
 )
 
 // allowBalancing lets a client's request go to any server of its pool.
@@ -51,10 +52,10 @@ func (c *call) Failures() (nodes []string) {
 	return nodes
 }
 
-// OutputVersion implements pool.Attempts.
-func (c *call) OutputVersion() (string, bool) {
+// OutputModel implements pool.Attempts.
+func (c *call) OutputModel() (routing.Served, bool) {
 	if c.stream == nil || !c.stream.splicer.Delivered() {
-		return "", false
+		return routing.Served{}, false
 	}
 	return c.stream.model, true
 }

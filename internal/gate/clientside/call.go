@@ -240,12 +240,8 @@ func (c *call) Handle(attempt *exchange.Attempt, event exchange.Event) attempts.
 			state.Recovery = attempts.Requeue
 		}
 	case lockedStream != nil:
-		// This is a planned move of a stream. In a pool, the event lists no successors, and
-		// CanContinue says whether there is one with the stream's model version.
-		if event.CanContinue != nil && event.CanContinue(c.Exchange, lockedStream.model) {
-			event.Successors = []string{lockedStream.model}
-		}
-		state.Recovery = lockedStream.plannedRecovery(event.Successors)
+		// This is a planned move of a stream.
+		state.Recovery = lockedStream.plannedRecovery(event)
 	default:
 		state.Recovery = c.recovery()
 		state.Racing = c.racing()

@@ -243,16 +243,19 @@ func (r *resumable) prepare(dest target, req *http.Request) *protocol.Failure {
 
 	// Output that the client has needs the model version that generated it, if that is known.
 	// Another version can only start over.
-	model := gate.cfg.Cluster.Model(call.Group, dest.name(gate.cfg.Node))
-	needsVersion := r.splicer.Delivered() && !routing.UnknownModel(r.model)
-	modelFits := !needsVersion || r.model == model
-	if !modelFits && routing.UnknownModel(model) {
+	model := call.modelAt(dest.name(gate.cfg.Node))
+	needed := r.model
+	if routing.UnknownModel(needed.Version) {
+		needed.Version = model.Version
+	}
+	modelFits := !r.splicer.Delivered() || needed.Matches(model)
+	if !modelFits && routing.UnknownModel(model.Version) && model.Version != needed.Version {
 		// This may be a failed primary, which keeps its lease until it is fenced.
 		return protocol.Unavailable("the next model server is not ready")
 	}
 	if !modelFits && !r.splicer.Restartable() {
-		const reason = "the next model server has another model version"
-		if call.balancing != nil && gate.pools[call.Group].HasVersion(r.model) {
+		const reason = "the next model server has another model version, or other weights"
+		if call.balancing != nil && gate.pools[call.Group].HasModel(r.model, call.Info.ModelName) {
 			return protocol.Unavailable(reason) // the stream may only have lost its connection to that server
 		}
 		return r.refuse(reason)
@@ -274,7 +277,7 @@ func (r *resumable) prepare(dest target, req *http.Request) *protocol.Failure {
 	}
 
 	// Build the request. An obstacle is permanent, and any other error is worth another attempt.
-	body, err := r.nextBody(modelFits, r.promptChecker(dest, model, req))
+	body, err := r.nextBody(modelFits, r.promptChecker(dest, model.Version, req))
 	if obstacle, permanent := errors.AsType[*dialect.Obstacle](err); permanent {
 		call.Result.Unprotected = cmp.Or(call.Result.Unprotected, obstacle)
 		return r.refuse(err.Error())

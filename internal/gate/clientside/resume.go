@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate/internal/gate/dialect"
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/protocol"
+	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/gate/splice"
 	"github.com/hastate/hastate/internal/gate/stream"
 	"github.com/hastate/hastate/internal/gate/upstream"
@@ -76,8 +77,8 @@ type resumable struct {
 	active bool
 	// splicer records the client's output, and joins the next server's stream to it.
 	splicer *splice.Stream
-	// model identifies the model version that generated the client's output.
-	model string
+	// model identifies the model that generated the client's output.
+	model routing.Served
 	// probe is the pending check of what the current server can continue, or nil.
 	probe *capability.Probe
 	// conversionChannel is nil unless a check of the request's conversion to chat has yet to follow
@@ -162,7 +163,7 @@ func (r *resumable) attach(dest target, res *http.Response) {
 	}
 
 	// The output begins at this server. Find out what it can continue, in the background.
-	r.model = gate.cfg.Cluster.Model(call.Group, dest.name(gate.cfg.Node))
+	r.model = call.modelAt(dest.name(gate.cfg.Node))
 	r.splicer.SetSupport(prefill.Support{})
 	fields := r.splicer.ProbeFields()
 	if fields == "" {
@@ -230,18 +231,15 @@ func (r *resumable) prefilled() int {
 	return r.splicer.Prefilled()
 }
 
-// plannedRecovery returns what the stream can do if it leaves a healthy server. successors are the
-// model versions of the servers that it may go to. The caller holds mu.
-func (r *resumable) plannedRecovery(successors []string) attempts.Recovery {
+// plannedRecovery returns what the stream can do if it leaves a healthy server. The caller holds mu.
+func (r *resumable) plannedRecovery(event exchange.Event) attempts.Recovery {
 	if !r.active {
 		return attempts.None
 	}
 	r.pollProbe()
 
-	// The stream may go to any of the successors, so all of them must have its model version.
-	sameModel := len(successors) == 1 && successors[0] == r.model
 	switch {
-	case !sameModel || !r.splicer.MovableSoon():
+	case !r.hasSuccessor(event) || !r.splicer.MovableSoon():
 		return attempts.None
 	case !r.splicer.Movable():
 		return attempts.ResumeSoon

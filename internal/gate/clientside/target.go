@@ -7,6 +7,7 @@ import (
 	"context"
 	"net"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/hastate/hastate/internal/base/sockets"
@@ -154,7 +155,7 @@ func (g *Gate) chooseStandbyOrPrimary(call *call) (target, *protocol.Failure) {
 // nextStandby returns the standby whose turn it is. It reports false if the group has none, or if
 // that is the local server and it is not ready.
 func (g *Gate) nextStandby(group string) (target, bool) {
-	standbys := g.cfg.Cluster.Standbys(group)
+	standbys := slices.DeleteFunc(g.cfg.Cluster.Standbys(group), g.cfg.Cluster.Weights(group).IsOutsider)
 	if len(standbys) == 0 {
 		return target{}, false
 	}

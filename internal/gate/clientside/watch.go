@@ -12,6 +12,7 @@ import (
 	"github.com/hastate/hastate/internal/gate/clientside/pool"
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/protocol"
+	"github.com/hastate/hastate/internal/gate/routing"
 )
 
 const (
@@ -262,7 +263,7 @@ type raceTerms struct {
 	// hasRoom is set if a slot is free now.
 	hasRoom bool
 	// canContinue is the result of pool.Pool.CanContinue. It is needed only with mayWait.
-	canContinue func(request *exchange.Exchange, version string) bool
+	canContinue func(request *exchange.Exchange, model routing.Served) bool
 }
 
 // race starts second attempts for those requests of this gate's clients that wait for a server. why

@@ -5,10 +5,10 @@ package exchange
 import (
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/hastate/hastate/internal/gate/attempts"
 	"github.com/hastate/hastate/internal/gate/protocol"
+	"github.com/hastate/hastate/internal/gate/routing"
 )
 
 // Attempt is an entry of the Table.
@@ -65,11 +65,11 @@ type Event struct {
 	attempts.Event
 	// Alternative reports whether another server could take a request. If it is nil, none could.
 	Alternative func(*Exchange) bool
-	// Successors are the distinct model versions of the servers that a planned move may lead to.
+	// Successors are the nodes that a planned move may lead to.
 	Successors []string
 	// CanContinue replaces Successors for a balanced request. It reports whether some server can
-	// continue a stream of that version.
-	CanContinue func(request *Exchange, version string) bool
+	// continue a stream of that model.
+	CanContinue func(request *Exchange, model routing.Served) bool
 	// SurvivesDemotion is set if the local server keeps working on its requests when it is demoted.
 	SurvivesDemotion bool
 	// DryRun makes Apply return the action without applying it.
@@ -157,9 +157,6 @@ func (c *Config) DrainEvent(group, action string) Event {
 	}
 
 	// Any ready standby may be the next primary.
-	for _, node := range c.Cluster.Standbys(group) {
-		event.Successors = append(event.Successors, c.Cluster.Model(group, node))
-	}
-	event.Successors = slices.Compact(event.Successors)
+	event.Successors = c.Cluster.Standbys(group)
 	return event
 }

@@ -7,6 +7,8 @@ import (
 	"net/url"
 	"strconv"
 	"strings"
+
+	"github.com/hastate/hastate/internal/engine/identity"
 )
 
 // Placement is what the client's gate asks of the gate at a server.
@@ -15,6 +17,8 @@ type Placement struct {
 	Limit int
 	// Model is the version that the server must have.
 	Model string
+	// Weights are those from which the server's must not differ.
+	Weights identity.Model
 	// Second is the node whose cache to warm, or empty.
 	Second string
 	// Conversation identifies a request with a prompt that is worth caching, and is otherwise
@@ -36,6 +40,9 @@ type Placement struct {
 func (p Placement) Encode(gate string) string {
 	query := "gate=" + url.QueryEscape(gate) + "&limit=" + strconv.Itoa(p.Limit) +
 		"&model=" + url.QueryEscape(p.Model) + "&second=" + url.QueryEscape(p.Second)
+	if p.Weights != (identity.Model{}) {
+		query += "&weights=" + url.QueryEscape(p.Weights.Encode())
+	}
 	if p.Waited { // it takes any free slot, so the server must not turn its conversation away
 		query += "&waited=1"
 	} else if p.Conversation != "" {
@@ -72,6 +79,8 @@ func ReadPlacement(h http.Header) *Placement {
 			p.Limit, _ = strconv.Atoi(value)
 		case "model":
 			p.Model = value
+		case "weights":
+			p.Weights = identity.Decode(value)
 		case "second":
 			p.Second = value
 		case "conversation":

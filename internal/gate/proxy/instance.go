@@ -140,8 +140,7 @@ func (g *Gate) loads() (loads []*pb.GroupLoad) {
 		}
 		load := &pb.GroupLoad{Group: group, Balanced: balanced, Queued: uint32(queued), Held: uint32(held)}
 		if server != nil {
-			inPool := balanced && slices.Contains(g.shared.Cluster.Members(group), g.cfg.Node)
-			load.Server = server.Load(inPool)
+			load.Server = server.Load(balanced && g.client.InPool(group))
 		}
 		loads = append(loads, load)
 	}

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/hastate/hastate/internal/engine/identity"
 	"github.com/hastate/hastate/internal/engine/kinds"
 )
 
@@ -98,7 +99,8 @@ type Group struct {
 	// Models has the model version of each node.
 	Models    map[string]string
 	Inference bool
-	Kind      string `json:",omitempty"`
+	Kind      string         `json:",omitempty"`
+	Weights   identity.Group `json:",omitzero"`
 }
 
 // Live is a node's own knowledge. Only Cluster is required.
@@ -122,6 +124,8 @@ type Live struct {
 	// Model identifies the model version of a node's instance. A response continues only on the
 	// same one. It must not block. If it is nil, all instances count as equal.
 	Model func(group, node string) string
+	// Weights identifies the weights of a group's servers. It must not block, and may be nil.
+	Weights func(group string) identity.Group
 }
 
 // View reads a node's own knowledge until Follow gives it a table. No method blocks.
@@ -296,6 +300,7 @@ func (v *View) Table(groups []string, peers map[string]Peer, self, alias string)
 			Models:     models,
 			Inference:  v.Inference(group),
 			Kind:       v.kindName(group),
+			Weights:    v.Weights(group).Renamed(rename),
 		}
 	}
 	return t

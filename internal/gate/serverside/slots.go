@@ -91,10 +91,15 @@ func (v *Visit) takeSlot() *protocol.Failure {
 
 	// These checks follow the entry in the table, so that a drain either sees the attempt or has
 	// it refused here.
+	cfg := server.gate.cfg
 	otherModel := server.Status != nil && server.Status().Model != v.placement.Model
+	otherWeights := slices.ContainsFunc(
+		cfg.Cluster.Weights(server.Group).Servers[cfg.Node],
+		v.placement.Weights.Differs,
+	)
 	draining := server.slots.cordoned.Load() > 0 || server.slots.withdrawn.Load() > 0 || server.demoting()
 	return protocol.UnavailableIf(
-		draining || !server.Ready() || otherModel,
+		draining || !server.Ready() || otherModel || otherWeights,
 		"the model server is draining or not ready",
 	)
 }

@@ -69,6 +69,7 @@ const (
 	ServerNotReady        Code = "server-not-ready"
 	ServerUnreachable     Code = "server-unreachable"
 	ServerWrongModel      Code = "server-wrong-model"
+	ServerWeightsDiffer   Code = "server-weights-differ"
 	ServerCapacityUnknown Code = "server-capacity-unknown"
 	PromotionFailed       Code = "promotion-failed"
 	PrimaryFailing        Code = "primary-failing"
@@ -190,6 +191,7 @@ var catalog = []kind{
 	{code: ServerNotReady, follows: and(serverTrouble, ServerCheckFails)},
 	{code: ServerUnreachable, follows: serverTrouble},
 	{code: ServerWrongModel, follows: serverTrouble},
+	{code: ServerWeightsDiffer},
 	{code: ServerCapacityUnknown, follows: serverTrouble},
 	{code: PromotionFailed, follows: serverLost},
 	{code: PrimaryFailing, follows: and(serverTrouble, ServerUnreachable, GateUnreachable, CertificateExpired)},
