@@ -18,7 +18,6 @@ func (g *Gate) allowBalancing(call *call) {
 	if call.Info.MayStore && g.MayStore(call.Group) {
 		return
 	}
-	call.Idempotent = true
 	call.balancing = g.pools[call.Group].NewRequest(call.Exchange, call.out, call)
 	if call.alternatives == nil {
 		call.alternatives = &alternatives{}

@@ -278,7 +278,7 @@ func (c *call) canSendElsewhere() bool {
 	if !c.Body.Replayable() {
 		return false
 	}
-	return c.Idempotent || (c.resendAllowed && !c.Info.Pinned)
+	return c.mayRunTwice() || (c.resendAllowed && !c.Info.Pinned)
 }
 
 // Attempted reports whether any server was tried. It implements exchange.Owner.

@@ -5,7 +5,6 @@ package clientside
 import (
 	"cmp"
 	"net/http"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -34,9 +33,7 @@ type alternatives struct {
 
 // allowFallback lets a client's stateless request use its route's fallback.
 func (c *call) allowFallback(req *http.Request) {
-	c.Idempotent = true
 	c.alternatives = &alternatives{}
-	c.MayDetach = slices.Contains(c.Fallback.Targets, exchange.FallbackStandby)
 	c.alternatives.urlAllowed.Store(fallbackurl.MayTake(c.Exchange, req))
 }
 

@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/gate/attempts"
@@ -25,44 +24,39 @@ const Cooldown = 500 * time.Millisecond
 // noNewOutput tells recordLoss that the client got nothing from the lost attempt.
 const noNewOutput = false
 
-// classify decides whether a client's request may be sent again, may go to a fallback target, and
-// may be balanced.
+// classify sets up what the request's facts allow: sending it again, a fallback target, and a pool.
 func (g *Gate) classify(call *call, out *http.Request) {
-	info := &call.Info
-	if !info.Repeatable || out.Header.Get("Upgrade") != "" {
+	if !call.Info.Repeatable {
 		return
 	}
-	resumeEnabled := call.Resume != resume.Off && call.Resume != resume.Never
-
-	// A request that depends on its server's state is sent only once. Pinned is also set as a
-	// precaution if the body was not buffered. Such a request may be sent again while its body is
-	// incomplete (see repeatable), unless its server may store the response.
-	staysOnServer := info.Pinned && (info.Kept || info.MayStore)
-	if staysOnServer {
+	if call.StaysOnServer() {
 		obstacle := usesState
-		if !info.Kept {
+		if !call.Info.Kept {
 			obstacle = bodyNotKept
 		}
-		if resumeEnabled {
+		if call.Resumes() {
 			call.Result.Unprotected = obstacle
 			call.Result.NotResumed = obstacle.Detail
 		}
 		return
 	}
 
-	call.resendAllowed = resumeEnabled && out.Method == http.MethodPost
-	if call.Fallback != nil && info.Stateless {
+	call.resendAllowed = call.Resumes() && out.Method == http.MethodPost
+	if call.MayFallBack() {
 		call.allowFallback(out)
 	}
-	if call.Balance != "" && info.Stateless && !info.Pinned {
+	if call.MayBalance() {
 		g.allowBalancing(call)
 	}
 }
 
+// mayRunTwice reports whether HTTP, or the route's pool or fallback, allows the request to run twice.
+func (c *call) mayRunTwice() bool { return c.Info.Idempotent || c.needsNoLease() }
+
 // repeatable reports whether it is safe to run a request again that a server may have begun. It
 // does not check whether the body is still there, or whether retries are left.
 func (c *call) repeatable() bool {
-	if c.Idempotent {
+	if c.mayRunTwice() {
 		return true
 	}
 	if !c.resendAllowed {

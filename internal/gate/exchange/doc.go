@@ -6,8 +6,8 @@
 //
 // # A request
 //
-// An [Exchange] is one request and its response. Package proxy creates it, gives it a [Role], and
-// runs the checks that fill in its facts. One of the halves then takes it and becomes its [Owner].
+// An [Exchange] is one request and its response. Package proxy creates it, and
+// establishes its [Facts]. One of the halves then takes it and becomes its [Owner].
 //
 // The owner makes attempts. An [Attempt] is one try of the request at one model server.
 // [Exchange.NewRequest] builds its HTTP request, and it ends in [Exchange.Accept] if its response
@@ -30,6 +30,7 @@
 // # Files
 //
 //   - config.go: the settings and the shared state of a gate, and the policy of a route
+//   - facts.go: what is known about a request, and what may be done with it
 //   - exchange.go: a request, its result and its owner
 //   - upload.go: the client's side of the request body
 //   - attempt.go: the request of an attempt, and its failure

@@ -80,7 +80,7 @@ type Event struct {
 func (e Event) State(attempt *Attempt) attempts.State {
 	return attempts.State{
 		Kind:             attempt.Kind(),
-		MayDetach:        attempt.Request.MayDetach,
+		MayDetach:        attempt.Request.MayDetach(),
 		SurvivesDemotion: e.SurvivesDemotion,
 		Alternative:      e.hasAlternative(attempt.Request),
 	}

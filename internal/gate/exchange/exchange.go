@@ -14,65 +14,18 @@ import (
 	"github.com/hastate/hastate/internal/gate/clientlimit"
 	"github.com/hastate/hastate/internal/gate/dialect"
 	"github.com/hastate/hastate/internal/gate/protocol"
-	"github.com/hastate/hastate/internal/gate/reqinfo"
 	"github.com/hastate/hastate/internal/gate/splice"
 	"github.com/hastate/hastate/internal/gate/traffic"
 )
 
-// Role says who has sent a request, and so which half serves it and which checks it must pass.
-type Role uint8
-
-// The roles. They are bits, so that a Role can be a set.
-const (
-	// Client is an ordinary client. This gate chooses the server.
-	Client Role = 1 << iota
-	// Member is another member's gate, which has checked the request and chosen the local server.
-	Member
-	// App is an application gate that has chosen the local server. It is not trusted.
-	App
-	// Relay is an application gate that lets this gate choose, because only members have some
-	// secrets.
-	Relay
-)
-
-// Exchange is one request and its response. The gate's checks fill in the facts, which do not
-// change once the first attempt has started.
+// Exchange is one request and its response.
 type Exchange struct {
-	// Policy is that of the request's route.
-	Policy
+	Facts
 	Config *Config
-	// Info is what the path and the body say about the request.
-	Info reqinfo.Info
-	Role Role
-	// From is what the sending gate says about the request, if a gate has sent it.
-	From  Sender
-	Began time.Time
-	// ID identifies the request in each attempt and log line.
-	ID string
-	// Digest identifies the request's content. It is empty unless the request could crash a server.
-	Digest string
-	// Named is set if the client chose the group.
-	Named bool
-	GRPC  bool
-	// Idempotent is set if the request may run twice.
-	Idempotent bool
-	// RewriteHost is set if the server gets its own address as Host.
-	RewriteHost bool
-	// MayDetach is set if the request may finish on a former primary.
-	MayDetach bool
-	// KeyName names the client's API key, or is empty.
-	KeyName string
 	// Client is nil on a route without client limits.
 	Client *clientlimit.Client
-	// Alias is the model that the client named, if the server gets another name.
-	Alias string
 	// Body is the request body. It may be nil.
 	Body *buffer.Body
-	// Length is the length of the body, or -1 if that is unknown.
-	Length int64
-	// MaxBody is the client's limit for the length of the body, or 0.
-	MaxBody int64
-
 	// Copies counts what the request holds in memory besides Body.
 	Copies buffer.Reservation
 	Upload Upload
@@ -97,22 +50,9 @@ type Exchange struct {
 	Result Result
 }
 
-// Sender is what another gate says about its request.
-type Sender struct {
-	// Origin names the gate if a drain may ask it to move the stream.
-	Origin string
-	// Epoch is the lease under which the request must run, or 0 if it needs none.
-	Epoch uint64
-	// Placement is nil unless the request is balanced.
-	Placement *protocol.Placement
-	// AsFallback is set if the gate uses the local server as a fallback target.
-	AsFallback bool
-	// Examine is set if it has sent protocol.HeaderExamine.
-	Examine bool
-	// Resends is set if the gate would send the request to another server.
-	Resends bool
-	// Prefilled is protocol.HeaderPrefilled. An application gate's own probes have none.
-	Prefilled string
+// Copy returns an exchange with the same facts, but without Client, the body or any progress.
+func (e *Exchange) Copy() *Exchange {
+	return &Exchange{Facts: e.Facts, Config: e.Config, Copies: buffer.Reservation{InUse: &e.Config.Kept}}
 }
 
 // Result is what became of a request, for error messages, logs, metrics and traces.
@@ -180,42 +120,6 @@ type Outcome struct {
 
 // Broken reports whether the client waits for the rest of a response that was cut.
 func (o Outcome) Broken() bool { return !o.Complete && o.Waiting }
-
-// Copy returns an exchange with the same facts, but without Alias, Client, the body or any
-// progress.
-func (e *Exchange) Copy() *Exchange {
-	return &Exchange{
-		Policy:      e.Policy,
-		Config:      e.Config,
-		Info:        e.Info,
-		Role:        e.Role,
-		From:        e.From,
-		Began:       e.Began,
-		ID:          e.ID,
-		Digest:      e.Digest,
-		Named:       e.Named,
-		GRPC:        e.GRPC,
-		Idempotent:  e.Idempotent,
-		RewriteHost: e.RewriteHost,
-		MayDetach:   e.MayDetach,
-		KeyName:     e.KeyName,
-		Length:      e.Length,
-		MaxBody:     e.MaxBody,
-		Copies:      buffer.Reservation{InUse: &e.Config.Kept},
-	}
-}
-
-// FromGate reports whether another gate has chosen the local server. That gate decides about
-// retries.
-func (e *Exchange) FromGate() bool { return e.Role&(Member|App) != 0 }
-
-// Trusted reports whether the request has passed the checks at another member.
-func (e *Exchange) Trusted() bool { return e.Role == Member }
-
-// NeedsSlot reports whether the request counts against a server's capacity.
-func (e *Exchange) NeedsSlot() bool {
-	return (e.Length != 0 || e.Info.DeclaredStateless) && !e.Info.Unrated
-}
 
 // ServerNoun returns what messages call the request's server, which on a balanced route need not be
 // the primary.

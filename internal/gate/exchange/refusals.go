@@ -29,14 +29,6 @@ func (e *Exchange) TooLarge() *protocol.Failure {
 	})
 }
 
-// Unauthorized refuses a request without a valid key.
-func (e *Exchange) Unauthorized() *protocol.Failure {
-	return e.Reject("key", &protocol.Failure{
-		Status: http.StatusUnauthorized,
-		Reason: "the API key is missing or invalid",
-	})
-}
-
 // CheckServerKey protects the endpoints on which vLLM does not check its API key. The server may
 // have several keys, so the gate lets it judge: it sends the client's credentials to /v1/models,
 // which the server does guard, and refuses the client if that does. A client with one of the gate's
@@ -51,7 +43,7 @@ func (e *Exchange) CheckServerKey(req *http.Request, channel func(*http.Request)
 		return protocol.UnavailableIf(true, "cannot check the API key: "+err.Error())
 	}
 	if status == http.StatusUnauthorized {
-		return e.Unauthorized()
+		return e.Reject("key", protocol.Unauthorized())
 	}
 	return nil
 }

@@ -40,3 +40,9 @@ func (paths knownPaths) match(method, path string) bool {
 	segments, plain := splitPlain(path)
 	return plain && slices.ContainsFunc(rules, func(r rule) bool { return r.match(method, segments) })
 }
+
+// literals is Rules.Literals for the known patterns.
+func (paths knownPaths) literals(method, path string) int {
+	first, _, _ := strings.Cut(strings.TrimPrefix(path, "/"), "/")
+	return paths[first].Literals(method, path)
+}

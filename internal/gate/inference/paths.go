@@ -146,6 +146,27 @@ func Allowed(method, path string, extra Rules) bool {
 		extra.Matches(method, path)
 }
 
+// StandardLiterals returns how many segments of a request's path the known APIs spell out, or -1 if
+// they do not have it. path is percent-decoded.
+func StandardLiterals(method, path string) int {
+	return max(stateless.literals(method, path), bound.literals(method, path), health.literals(method, path))
+}
+
+// unmistakable are the parts of the known APIs that a program has only if it means to offer that API.
+var unmistakable = known(
+	"/v1/chat/completions", "/v1/completions", "/v1/embeddings", "/v1/messages", "/v1/messages/**",
+	"/v1/responses", "/v1/responses/**", "/v1/audio/**", "/v1/images/**", "/v1/videos", "/v1/videos/**",
+	"/v1/realtime", "/v1/models", "/v1/models/**", "/v2/models/**",
+	oip+"*", torchServe+"*", "POST /grpc.health.v1.Health/*",
+)
+
+// Unmistakable reports whether a request is a health check, or belongs to one of the APIs that many
+// servers share. A path such as /generate may be anything in a program of one's own. path is
+// percent-decoded.
+func Unmistakable(method, path string) bool {
+	return HealthCheck(method, path) || (unmistakable.match(method, path) && Allowed(method, path, nil))
+}
+
 // AllowedUnlessOwned reports whether a request passes if no model has it among its own paths. path
 // is percent-decoded.
 func AllowedUnlessOwned(method, path string) bool { return unlessOwned.match(method, path) }

@@ -167,3 +167,8 @@ func (r rule) literals() int {
 	}
 	return count
 }
+
+// Literals returns how many segments of a request's path the best matching rule spells out, or -1.
+func (rules Rules) Literals(method, path string) int {
+	return (rules.Specificity(method, path)+1)/2 - 1
+}

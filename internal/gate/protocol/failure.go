@@ -129,3 +129,8 @@ func Overloaded(gate string) *Failure {
 func BadRequest(err error) *Failure {
 	return &Failure{Status: http.StatusBadRequest, Reason: err.Error()}
 }
+
+// Unauthorized returns the failure of a request without a valid key.
+func Unauthorized() *Failure {
+	return &Failure{Status: http.StatusUnauthorized, Rejection: "key", Reason: "the API key is missing or invalid"}
+}

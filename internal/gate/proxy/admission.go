@@ -7,10 +7,10 @@ import (
 	"io"
 	"net/http"
 	"slices"
-	"strings"
 
 	"github.com/hastate/hastate/internal/gate/buffer"
 	"github.com/hastate/hastate/internal/gate/clientlimit"
+	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/inference"
 	"github.com/hastate/hastate/internal/gate/protocol"
 )
@@ -50,7 +50,7 @@ func (l *ClientLimits) newTable(settings *Settings) (*clientlimit.Table, error) 
 		return nil, errors.New("the body size must not be negative: omit it for no limit")
 	}
 
-	// With API keys, authenticate has replaced a client's key with its name in this header.
+	// With API keys, identify has replaced a client's key with its name in this header.
 	key := l.Key
 	if settings.APIKeys != nil && (key == "" || clientlimit.IsAPIKey(key)) {
 		key = "header:" + protocol.HeaderClient
@@ -91,105 +91,97 @@ func (call *request) isUpload() bool { return isUploadLength(call.Length) }
 
 func isUploadLength(length int64) bool { return length < 0 || length > buffer.SmallBody }
 
-// admitUpload applies the limits that do not depend on an upload's model before routing reads the
-// body for that: those of its key, and the client limits if it can take only one route.
-func (c *checker) admitUpload() *protocol.Failure {
-	call := c.call
-	if !call.isUpload() {
+// admitUpload applies the limits that do not depend on an upload's model before Parse reads the body
+// for that: those of its key, and the client limits if it can take only one route.
+func (g *Gate) admitUpload(call *request, r *http.Request) *protocol.Failure {
+	if call.Role != exchange.Client || !call.isUpload() {
 		return nil
 	}
-	limits := call.route.Clients
-	differs := slices.ContainsFunc(call.byModel, func(route Route) bool { return route.Clients != limits })
+	limits := call.head.route.Clients
+	differs := slices.ContainsFunc(call.head.routes, func(route Route) bool { return route.Clients != limits })
 	if limits != nil && !differs {
-		if failure := c.countClient(c.admission.clients[limits]); failure != nil {
+		if failure := call.countClient(g.admission.clients[limits], r); failure != nil {
 			return failure
 		}
 	}
-	return c.admitKey()
+	return call.countKey(r)
 }
 
-// admit applies the route's path rules and client limits. It also directs a request to the response
-// store, whose paths a protected route allows.
-func (c *checker) admit() *protocol.Failure {
-	call := c.call
-	call.stored = c.storedCall()
-	if reason := c.admission.forbids(call, c.r.Method); reason != "" {
-		return call.Reject("path", &protocol.Failure{Status: http.StatusForbidden, Reason: reason})
+// admit applies the client limits of the request's route, and the limits of its key.
+func (g *Gate) admit(call *request, r *http.Request) *protocol.Failure {
+	limits := call.target.route.Clients
+	if limits == nil {
+		return call.countKey(r)
 	}
-
-	// The store serves its requests in place of the usual transport, under the cleaned path.
-	if call.stored != nil {
-		call.setServerPath(c.r.Method, call.Info.CleanPath)
-		call.transport = call.stored
-	}
-
-	if call.route.Clients == nil {
-		return nil
-	}
-	return c.admitClient()
-}
-
-// admitClient applies the client limits of a route that has some.
-func (c *checker) admitClient() *protocol.Failure {
-	call := c.call
 
 	// A support request has its own limits, so that it does not use up those of the client.
-	table := c.admission.clients[call.route.Clients]
-	if call.isSupport() {
-		table = c.admission.support[call.route.Clients]
-		call.route.Clients = supportLimits(call.route.Clients)
+	table := g.admission.support[limits]
+	if !call.target.support {
+		table = g.admission.clients[limits]
+		call.MaxBody = limits.BodyBytes
 	}
-
-	call.MaxBody = call.route.Clients.BodyBytes
-	if failure := c.limitBody(); failure != nil {
+	if failure := call.limitBody(r); failure != nil {
+		return failure
+	}
+	if failure := call.countClient(table, r); failure != nil {
 		return failure
 	}
 
-	if failure := c.countClient(table); failure != nil {
-		return failure
-	}
-
-	// A client with many requests may fill only a share of the gate's buffer. Routing by model may
-	// have read the body before the client was known, so apply that share now: if the buffer is
-	// already fuller, a large body is sent once and not kept for a retry.
+	// A client with many requests may fill only a share of the gate's buffer. Parse may have read
+	// the body before the client was known, so apply that share now: if the buffer is already
+	// fuller, a large body is sent once and not kept for a retry.
 	if body := call.Body; body != nil {
 		share := call.MaxKept()
-		shareIsReduced := share < c.cfg.Limits.KeptBytes
-		overShare := shareIsReduced && c.shared.Kept.Load() > share
+		shareIsReduced := share < g.cfg.Limits.KeptBytes
+		overShare := shareIsReduced && g.shared.Kept.Load() > share
 		body.MaxInUse = share
 		body.Once = overShare && body.BytesRead > buffer.SmallBody
 	}
-	return nil
+	return call.countKey(r)
 }
 
 // countClient counts the request against its client's concurrency and rate, unless that was done.
 // What clients send on their own, such as preflights and health checks, does not count against the
 // rate.
-func (c *checker) countClient(table *clientlimit.Table) *protocol.Failure {
-	call := c.call
+func (call *request) countClient(table *clientlimit.Table, r *http.Request) *protocol.Failure {
 	if call.Client != nil {
 		return nil
 	}
-	rated := !isPreflight(c.r) && !call.Info.Unrated
-	identified := c.r
-	if call.appKeyName != "" && clientlimit.IsAPIKey(call.route.Clients.Key) {
-		identified = clientlimit.WithName(c.r, call.appKeyName)
+	rated := !call.head.preflight && !call.Info.Unrated
+	if call.Config.IsApp && call.key.name != "" && clientlimit.IsAPIKey(call.target.route.Clients.Key) {
+		r = clientlimit.WithName(r, call.key.name)
 	}
 
 	var failure *protocol.Failure
-	call.Client, failure = call.admitTo(table, protocol.CountedClient, identified, rated)
+	call.Client, failure = call.admitTo(table, protocol.CountedClient, r, rated)
 	if failure != nil && call.keyClient != nil {
 		call.keyClient.Refund() // a refused request must not use up the key's rate
 	}
 	return failure
 }
 
+// countKey counts the request against its key's own limits, unless that was done. Health checks,
+// model lists and support requests do not use those up.
+func (call *request) countKey(r *http.Request) *protocol.Failure {
+	policy := call.key.policy
+	if policy == nil || policy.Limits == nil || call.keyClient != nil || call.Info.Unrated || call.target.support {
+		return nil
+	}
+
+	const rated = true
+	var failure *protocol.Failure
+	call.keyClient, failure = call.admitTo(policy.Limits, protocol.CountedKey, r, rated)
+	if failure != nil && call.Client != nil {
+		call.Client.Refund() // a refused request must not use up the route's rate
+	}
+	return failure
+}
+
 // limitBody refuses a body that is known to exceed the client's limit. A body of unknown length
 // fails when it is read past the limit.
-func (c *checker) limitBody() *protocol.Failure {
-	call := c.call
+func (call *request) limitBody(r *http.Request) *protocol.Failure {
 	limit := call.MaxBody
-	body := call.Body // nil unless an earlier check has begun to read it
+	body := call.Body // nil unless Parse has begun to read it
 	if limit <= 0 {
 		return nil // the client has no limit
 	}
@@ -204,7 +196,7 @@ func (c *checker) limitBody() *protocol.Failure {
 	if body != nil {
 		body.Source = http.MaxBytesReader(nil, io.NopCloser(body.Source), limit-body.BytesRead)
 	} else {
-		c.r.Body = http.MaxBytesReader(nil, c.r.Body, limit)
+		r.Body = http.MaxBytesReader(nil, r.Body, limit)
 	}
 	return nil
 }
@@ -216,40 +208,4 @@ func (call *request) rejectOverLimit(refusal *clientlimit.Refusal) *protocol.Fai
 		Reason:     refusal.Reason,
 		RetryAfter: refusal.RetryAfter,
 	})
-}
-
-// storeRequests are what a protected route passes to the gate's response store, besides inference.
-var storeRequests, _ = inference.Parse("DELETE:/v1/responses/*", "DELETE:/responses/*", "GET:/responses/**")
-
-// forbids returns why a protected route refuses a request, or "".
-func (a admission) forbids(call *request, method string) string {
-	if !call.Protect {
-		return ""
-	}
-	path := call.Info.ServerPath
-	allowed := inference.Allowed(method, path, a.allowed) || call.own.has(call.Group, method, path) ||
-		(call.owners == nil && inference.AllowedUnlessOwned(method, path))
-	denied := a.denied.Denies(method, path)
-
-	// The store has its paths with and without /v1, and a rule that denies one denies both.
-	if call.stored != nil {
-		bare := strings.TrimPrefix(path, "/v1")
-		allowed = allowed || storeRequests.Matches(method, path)
-		denied = denied || a.denied.Denies(method, bare) || a.denied.Denies(method, "/v1"+bare)
-	}
-
-	switch {
-	case !allowed:
-		return "this gate passes only inference requests: add the path to the model's paths or stateless in " +
-			"fleet.yaml, or to --gate-allow-paths"
-	case denied:
-		return "this gate denies the path (see gate.deny_paths in fleet.yaml, or --gate-deny-paths)"
-	}
-	return ""
-}
-
-// isPreflight reports whether r is a browser's CORS preflight, which precedes the request that the
-// user made.
-func isPreflight(r *http.Request) bool {
-	return r.Method == http.MethodOptions && r.ContentLength == 0 && r.Header.Get("Access-Control-Request-Method") != ""
 }

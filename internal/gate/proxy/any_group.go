@@ -18,22 +18,24 @@ const ollamaLoaded = "/api/ps"
 
 // suitsAnyGroup reports whether a request names no model, and only asks what servers offer: it is a
 // CORS preflight, or asks for a list or a version.
-func (call *request) suitsAnyGroup(r *http.Request) bool {
-	if call.Length != 0 || call.Info.ModelName != "" {
+func suitsAnyGroup(h *head, t *target) bool {
+	if h.hasBody || t.info.ModelName != "" {
 		return false
 	}
-	return isPreflight(r) || inference.Description(r.Method, call.Info.ServerPath)
+	return h.preflight || inference.Description(h.method, t.info.ServerPath)
 }
 
 // askAnyGroup sends such a request to all groups that serve, and returns the response of the first
 // in order that accepts it. If none does, it returns the first response. It returns nil if there is
 // no choice or no response, and the request then takes its usual way.
 func (g *Gate) askAnyGroup(call *request, out *http.Request) *http.Response {
-	routes := call.choices()
+	routes := call.head.choices(call.target.route, call.target.routes)
 	if len(routes) < 2 {
 		return nil
 	}
-	routes = slices.DeleteFunc(routes, func(route Route) bool { return !g.serves(route) })
+	routes = slices.DeleteFunc(routes, func(route Route) bool {
+		return !g.serves(route) || g.forbidsPath(&call.head, &target{route: route, info: call.Info}) != ""
+	})
 
 	// Ask them at the same time, so that several that hang cost only one timeout.
 	var fetches sync.WaitGroup

@@ -14,7 +14,6 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/gate/apikeys"
-	"github.com/hastate/hastate/internal/gate/inference"
 	"github.com/hastate/hastate/internal/gate/protocol"
 )
 
@@ -101,59 +100,54 @@ func (k *APIKeys) reload(ctx context.Context, log *slog.Logger) {
 	})
 }
 
-// authenticate replaces a client's key with its name, and refuses a request that lacks a valid one.
-func (c *checker) authenticate() *protocol.Failure {
-	if c.cfg.APIKeys == nil {
-		return nil
-	}
-	call := c.call
-	header := c.r.Header
-
-	if call.search != nil {
-		call.KeyName = call.search.keyName // its first turn has removed the key
-	} else {
-		call.KeyName = c.keyName(c.r.Context(), offeredKeys(c.r))
-	}
-	call.keyPolicy = c.cfg.APIKeys.file.Policy(call.KeyName)
-
-	// Remove all keys: the server gets its own.
-	for _, name := range keyHeaders {
-		header.Del(name)
-	}
-	if isUpgrade(c.r) {
-		call.removeBrowserKey(header)
-	}
-	header.Set(protocol.HeaderClient, call.KeyName) // for the client limits
-
-	call.keyless = call.KeyName == ""
-	return c.requireKey()
+// clientKey is who has sent a request. It is zero at a gate whose clients need no keys.
+type clientKey struct {
+	// name is empty without a valid key. At an application gate, it does not prove that the key is
+	// still valid.
+	name string
+	// policy is nil unless the key has options.
+	policy *apikeys.Policy
+	// missing is set if the request is known to have no valid key.
+	missing bool
+	// pending has the client's keys if an application gate reads their name only when the request ends.
+	pending []string
+	// subprotocol is for a WebSocket's response if the server selects none. It may be empty.
+	subprotocol string
 }
 
-// requireKey refuses a keyless request that needs a key.
-func (c *checker) requireKey() *protocol.Failure {
-	if c.call.keyless && c.needsKey() {
-		return c.call.Unauthorized()
+// usable returns the routes to the groups that the key may use.
+func (k *clientKey) usable(routes []Route) []Route {
+	if !k.policy.Restricts() {
+		return routes
 	}
-	return nil
+	return slices.DeleteFunc(slices.Clone(routes), func(route Route) bool { return !k.policy.Allows(route.Group) })
 }
 
-// needsKey reports whether the request must have an API key. Health checks, CORS preflights and a
-// server's web page need none, because load balancers and browsers send none. They must carry no
-// input to a model, so they have no body, and rewrite removes their query.
-func (c *checker) needsKey() bool {
-	call := c.call
-	r := c.r
-	if call.Length != 0 || r.Method == http.MethodPost || isUpgrade(r) {
-		return true
+// identify returns a request's key. A member replaces it with its name: the server gets its own.
+func (g *Gate) identify(call *request, r *http.Request) (clientKey, *protocol.Failure) {
+	if !g.requiresKeys() {
+		return clientKey{}, nil
 	}
-	if isPreflight(r) || call.Info.HealthCheck {
-		return false
+	takeBrowserKey(r)
+	if g.shared.IsApp {
+		return g.lookUpKey(call, r)
 	}
 
-	// The paths of the web page are open only if this kind of server has such a page.
-	isPagePath := inference.WebPage(r.Method, call.Info.ServerPath)
-	loadsWebPage := isPagePath && c.shared.Cluster.Kind(call.Group).WebPage
-	return !loadsWebPage
+	name := g.keyName(r.Context(), offeredKeys(r))
+	key := clientKey{name: name, policy: g.cfg.APIKeys.file.Policy(name), missing: name == ""}
+	for _, header := range keyHeaders {
+		r.Header.Del(header)
+	}
+	if call.head.webSocket {
+		key.subprotocol = removeBrowserKey(r.Header)
+	}
+	r.Header.Set(protocol.HeaderClient, name) // for the client limits
+
+	// Refuse before anything is read or looked up for the request.
+	if key.missing && g.needsKey(&call.head, &call.target) {
+		return key, protocol.Unauthorized()
+	}
+	return key, nil
 }
 
 // keyName returns the name of the first key that is known and was not removed, or "".
@@ -165,86 +159,4 @@ func (g *Gate) keyName(ctx context.Context, keys []string) string {
 		}
 	}
 	return ""
-}
-
-// checkKeyGroups limits a request, and the list of models, to the groups of its key.
-func (c *checker) checkKeyGroups() *protocol.Failure {
-	call := c.call
-	policy := call.keyPolicy
-	if policy == nil {
-		return c.requireKey() // routing may have led to a server without a web page
-	}
-	if c.skipsKeyGroups() {
-		call.keyless = !c.shared.IsApp // a member needs the query to find the same route
-		return nil
-	}
-
-	// Remove the routes to other groups, so that the list of models leaves them out.
-	forbidden := func(route Route) bool { return !policy.Allows(route.Group) }
-	call.byModel = slices.DeleteFunc(slices.Clone(call.byModel), forbidden)
-	c.defaultToKeyGroup()
-	if policy.Allows(call.Group) {
-		return nil
-	}
-	return call.keyForbidden()
-}
-
-// keyForbidden refuses a request for a model that its key may not use.
-func (call *request) keyForbidden() *protocol.Failure {
-	return call.Reject("key", &protocol.Failure{
-		Status: http.StatusForbidden,
-		Reason: "this API key may not use that model: see /v1/models",
-	})
-}
-
-// skipsKeyGroups reports whether a request is a health check of a group that its key may not use.
-// Without input, it passes as it would without a key.
-func (c *checker) skipsKeyGroups() bool {
-	call := c.call
-	grpcCheck := call.GRPC && call.Info.ServerPath != "/ping" // the other paths for POST are gRPC methods
-	hasInput := isUpgrade(c.r) || (call.Length != 0 && !grpcCheck)
-	return call.Info.HealthCheck && !hasInput && !call.keyPolicy.Allows(call.Group)
-}
-
-// defaultToKeyGroup sends a request that names no model to the first group that its key may use,
-// if it may not use the default one.
-func (c *checker) defaultToKeyGroup() {
-	call := c.call
-	namesModel := call.Info.ModelName != "" || call.hasAppAlias()
-	if namesModel || call.keyPolicy.Allows(call.Group) {
-		return
-	}
-	usable := func(route Route) bool { return call.keyPolicy.Allows(route.Group) && call.mayDefaultTo(route) }
-	if i := slices.IndexFunc(call.byModel, usable); i >= 0 {
-		call.setRoute(call.byModel[i], c.r)
-	}
-}
-
-// admitKey applies the key's own limits, besides those of the route.
-func (c *checker) admitKey() *protocol.Failure {
-	call := c.call
-	policy := call.keyPolicy
-	if policy == nil || policy.Limits == nil {
-		return nil
-	}
-	if call.Info.Unrated || call.isSupport() {
-		return nil // health checks, model lists and support requests do not use up a key's limits
-	}
-
-	if call.keyClient != nil {
-		return nil // it was admitted as an upload, or before it started over
-	}
-
-	const rated = true
-	var failure *protocol.Failure
-	call.keyClient, failure = call.admitTo(policy.Limits, protocol.CountedKey, c.r, rated)
-	if failure == nil {
-		return nil
-	}
-
-	// The route's limits have admitted the request, and a refused one must not use up their rate.
-	if call.Client != nil {
-		call.Client.Refund()
-	}
-	return failure
 }

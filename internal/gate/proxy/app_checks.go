@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/gate/buffer"
-	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/inference"
 	"github.com/hastate/hastate/internal/gate/protocol"
 	"github.com/hastate/hastate/internal/gate/responses"
@@ -46,15 +45,18 @@ type appRequest struct {
 	counted []string
 	// refusal is set if the pass is not accepted.
 	refusal *protocol.Failure
-	// support is set for a request that a gate needs in order to serve another: see detectSupport.
-	support bool
 }
 
-// isSupport reports whether the request is a support request of an application gate.
-func (call *request) isSupport() bool { return call.app != nil && call.app.support }
+// aliasName returns alias. a may be nil.
+func (a *appRequest) aliasName() string {
+	if a == nil {
+		return ""
+	}
+	return a.alias
+}
 
-// hasAppAlias reports whether an application gate has renamed the request's model.
-func (call *request) hasAppAlias() bool { return call.app != nil && call.app.alias != "" }
+// choosesServer reports whether the application gate has chosen the local server. a may be nil.
+func (a *appRequest) choosesServer() bool { return a != nil && a.relay == "" }
 
 // appRequestOf returns nil unless r has an application gate's pass. It verifies the pass, and
 // restores the path that the client asked for.
@@ -133,16 +135,18 @@ func supportLimits(route *ClientLimits) *ClientLimits {
 	return &ClientLimits{Key: route.Key, Rate: "100/s", Burst: 1000, Concurrent: 256}
 }
 
-// detectSupport reports whether an application gate's request is a support request: one that
+// parseSupport reports whether a request is an application gate's support request: one that
 // generates no output that a client could use.
-func (c *checker) detectSupport() (bool, *protocol.Failure) {
+func (c *content) parseSupport(h *head) (bool, *protocol.Failure) {
+	if h.app == nil {
+		return false, nil
+	}
 	call := c.call
-	isPost := c.r.Method == http.MethodPost
+	isPost := h.method == http.MethodPost
 
 	// The steps of the response store run no model.
-	if step := call.app.relay; step == responses.StepBegin || step == responses.StepCommit {
-		atStorePath := call.Info.CleanPath == "/v1/responses" || call.Info.CleanPath == "/responses"
-		if c.responses == nil || !isPost || !atStorePath {
+	if step := h.app.relay; step == responses.StepBegin || step == responses.StepCommit {
+		if id, atStore := storePath(&h.info); c.responses == nil || !isPost || !atStore || id != "" {
 			return false, c.routesDiffer("stores no responses at this path")
 		}
 		return true, nil
@@ -150,7 +154,7 @@ func (c *checker) detectSupport() (bool, *protocol.Failure) {
 
 	// Ollama renders a prompt at its chat path, so only the body shows what the request is.
 	smallBody := call.Length > 0 && call.Length <= buffer.SmallBody
-	if isPost && call.Info.ServerPath == "/api/chat" && smallBody {
+	if isPost && h.info.ServerPath == "/api/chat" && smallBody {
 		if failure := c.readBody(nil); failure != nil {
 			return false, failure
 		}
@@ -159,7 +163,7 @@ func (c *checker) detectSupport() (bool, *protocol.Failure) {
 	}
 
 	// Any other request is known by its path.
-	return c.r.Method != http.MethodOptions && supportRequests.Matches(c.r.Method, call.Info.ServerPath), nil
+	return h.method != http.MethodOptions && supportRequests.Matches(h.method, h.info.ServerPath), nil
 }
 
 // isRenderOnly reports whether an Ollama chat request only renders its prompt. It must also ask for
@@ -176,66 +180,42 @@ func isRenderOnly(body []byte) bool {
 	return chat.RenderOnly && chat.Options["num_predict"] == 1.0
 }
 
-// routeLikeApp is routeByModel for an application gate's request. It also checks that this gate's
-// routes lead to the same group as that gate's.
-func (c *checker) routeLikeApp() *protocol.Failure {
-	call := c.call
-	app := call.app
-
-	// If the application gate has renamed the model, the alias selects the route. renameModel then
-	// enforces that route's model.
-	i := routeFor(call.byModel, app.alias)
-	renames := func(route Route) bool {
-		return route.ServedModel != "" || c.shared.Cluster.Kind(route.Group).NamesItsModel
+// likeApp returns the target in the group that an application gate has selected. t is the one that
+// the request's name selects here.
+func (r resolver) likeApp(t target, support bool) (target, *protocol.Failure) {
+	h := r.head
+	group := h.app.group
+	if group == "" {
+		return r.byKey(t), nil
 	}
-	aliasHasRoute := app.alias != "" && i >= 0 && renames(call.byModel[i])
-	if aliasHasRoute {
-		call.setRoute(call.byModel[i], c.r)
-		call.Alias = app.alias
-	} else if failure := c.routeByModel(); failure != nil {
-		return failure
+	if group == t.route.Group {
+		return t, nil
 	}
 
-	support, failure := c.detectSupport()
-	if failure != nil {
-		return failure
+	// Without a name, that gate may choose any group that a name could: for its client's key, in
+	// a search, or by a name that it had the room to read.
+	routes := onePerGroup(h.routes)
+	i := slices.IndexFunc(routes, func(route Route) bool { return route.Group == group })
+	if i >= 0 && t.info.ModelName == "" && r.names.model == "" {
+		return r.targetOn(routes[i], h), nil
 	}
-	app.support = support
-	if app.group != "" && call.Group != app.group {
-		c.defaultToKeyGroup() // the application gate has done so too
+	if followUp, allowed := r.followUp(&t, support); allowed {
+		return followUp, nil
 	}
-
-	// If the two gates disagree about the group, only a request that any group may get, or a
-	// follow-up to a client's request, may still go to the application gate's.
-	if app.group != "" && call.Group != app.group && !c.routeLikeSearch() {
-		if allowed := c.routeFollowUp(); !allowed {
-			return c.routesDiffer(fmt.Sprintf("routes the request to group %q", call.Group))
-		}
-	}
-
-	// An application gate that chooses the server merges the lists of models and restores the alias
-	// itself, so this gate must do neither.
-	if call.Role == exchange.App {
-		call.byModel = nil
-		call.Alias = ""
-	}
-	return nil
+	return t, r.routesDiffer(fmt.Sprintf("routes the request to group %q", t.route.Group))
 }
 
-// routeFollowUp routes a support request, or one that continues a lost response. It must go to the
-// same group as the client's request, but has another path, which may match another group's route.
-// The function gives it a route to the application gate's group, and reports whether it may go
-// there.
-func (c *checker) routeFollowUp() bool {
-	call := c.call
-	support := call.app.support
-	atContinuationPath := call.Info.ServerPath == "/v1/completions" || call.Info.ServerPath == "/v1/chat/completions"
-	host := routing.HostOf(c.r.Host)
+// followUp routes a support request, or one that continues a lost response. It must go to the same
+// group as the client's request, but has another path, which may match another group's route.
+func (r resolver) followUp(t *target, support bool) (_ target, allowed bool) {
+	h := r.head
+	atContinuationPath := t.info.ServerPath == "/v1/completions" || t.info.ServerPath == "/v1/chat/completions"
+	host := routing.HostOf(h.host)
 
-	for _, route := range c.cfg.allRoutes() {
+	for _, route := range r.cfg.allRoutes() {
 		// Look for a route that the client's request can have taken. One that strips its path is
 		// no candidate, because its follow-ups carry the prefix and match it as usual.
-		if route.Group != call.app.group || !fitsHost(route.Host, host) || route.StripPath {
+		if route.Group != h.app.group || !fitsHost(route.Host, host) || route.StripPath {
 			continue
 		}
 		continuesChat := atContinuationPath && route.selectsChatByPath()
@@ -243,14 +223,14 @@ func (c *checker) routeFollowUp() bool {
 			continue
 		}
 
-		route.Protect = route.Protect || c.cfg.Protect
-		call.setRoute(route, c.r)
+		route.Protect = route.Protect || r.cfg.Protect
+		followUp := r.targetOn(route, h)
 
 		// A follow-up must not open a group that the routes keep clients from.
-		clientsReachGroup := slices.Contains(c.Groups(), route.Group)
-		return clientsReachGroup && (support || call.Info.Generates)
+		clientsReachGroup := slices.Contains(r.Groups(), route.Group)
+		return followUp, clientsReachGroup && (support || followUp.info.Generates)
 	}
-	return false
+	return target{}, false
 }
 
 // selectsChatByPath reports whether a route takes the requests of a chat API by their path,
@@ -266,26 +246,24 @@ func (r Route) selectsChatByPath() bool {
 
 // routesDiffer returns a failure that the application gate retries: another member may agree with
 // its routes, and this one may in a moment. what says what this node does differently.
-func (c *checker) routesDiffer(what string) *protocol.Failure {
-	return protocol.Unavailable("node " + c.cfg.Node + " " + what +
+func (g *Gate) routesDiffer(what string) *protocol.Failure {
+	return protocol.Unavailable("node " + g.cfg.Node + " " + what +
 		", unlike the member whose routes the application gate has: give all nodes the same gate settings")
 }
 
 // checkTarget reads how an application gate wants the local server to be used, and allows only what
 // the route does. Without a lease, that is no more than this gate would do for a client.
-func (c *checker) checkTarget() *protocol.Failure {
-	call := c.call
-	header := c.r.Header
-	poolServesAdapters := c.client.Mixed(call.Group) // a function, or nil without a pool
+func (g *Gate) checkTarget(call *request, header http.Header) *protocol.Failure {
+	poolServesAdapters := g.client.Mixed(call.Group) // a function, or nil without a pool
 	hasPool := poolServesAdapters != nil
 	stateless := call.Info.Stateless && !call.Info.Pinned
 	mayFallBack := stateless && call.Fallback != nil && slices.Contains(call.Fallback.Targets, FallbackStandby)
 
 	// Take the sender's wishes from the headers, but its name from its pass.
 	call.From = senderOf(header)
-	call.From.Origin = call.app.name
+	call.From.Origin = call.head.app.name
 	call.From.Resends = header.Get(protocol.HeaderLastTry) == ""
-	call.MayDetach = mayFallBack && header.Get(protocol.HeaderDetach) != ""
+	call.From.Detach = call.From.Detach && mayFallBack
 	placement := call.From.Placement
 
 	// A request without a placement is not balanced. It must run under the lease, unless the route
@@ -293,7 +271,7 @@ func (c *checker) checkTarget() *protocol.Failure {
 	if placement == nil {
 		leased := call.From.Epoch != 0
 		asFallback := mayFallBack && call.From.AsFallback
-		supportNeedsNoLease := call.app.support && (hasPool || call.Fallback != nil)
+		supportNeedsNoLease := call.target.support && (hasPool || call.Fallback != nil)
 		spread := call.Info.Session && call.Balance != ""
 		if leased || call.Standbys || spread || asFallback || supportNeedsNoLease {
 			return nil
@@ -302,13 +280,13 @@ func (c *checker) checkTarget() *protocol.Failure {
 
 	// Any other request is treated as balanced: the route must allow that, and the server's limits
 	// apply.
-	if !stateless || call.Balance == "" {
-		failure := c.routesDiffer("allows this request only at the primary")
+	if !call.MayBalance() {
+		failure := g.routesDiffer("allows this request only at the primary")
 		failure.Kind = protocol.KindPrimaryOnly
 		return failure
 	}
 	if placement != nil {
 		placement.Conversation = shorten(placement.Conversation)
 	}
-	return c.server.Server(call.Group).LimitApp(call.Exchange, poolServesAdapters)
+	return g.server.Server(call.Group).LimitApp(call.Exchange, poolServesAdapters)
 }

@@ -20,7 +20,6 @@ import (
 	"github.com/hastate/hastate/internal/gate/apikeys"
 	"github.com/hastate/hastate/internal/gate/buffer"
 	"github.com/hastate/hastate/internal/gate/downstream"
-	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/protocol"
 	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/gate/traffic"
@@ -172,11 +171,11 @@ func (a *AppGate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 	if failure := a.expiryFailure(); failure != nil {
 		allowOrigin(w.Header(), r)
-		writeFailure(w, r, &request{Exchange: &exchange.Exchange{GRPC: isGRPC(r)}}, failure)
+		writeFailure(w, r, unrouted(r), failure)
 		return
 	}
 	if !a.awaitReady(r.Context()) {
-		writeFailure(w, r, &request{Exchange: new(exchange.Exchange)}, &protocol.Failure{
+		writeFailure(w, r, unrouted(r), &protocol.Failure{
 			Status: http.StatusServiceUnavailable,
 			Code:   "no_routes",
 			Reason: "the application gate has not reached any member of its cluster yet: see its log",

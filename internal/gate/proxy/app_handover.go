@@ -13,6 +13,18 @@ import (
 // maxHandovers bounds how often a request's hold time restarts, should the settings keep changing.
 const maxHandovers = 3
 
+// restart is why a request starts over.
+type restart int
+
+const (
+	// notAtAll means that it does not.
+	notAtAll restart = iota
+	// atNewerGate means that an application gate has newer settings.
+	atNewerGate
+	// atNextGroup means that its search goes on.
+	atNextGroup
+)
+
 // handover is a request that was waiting at an application gate when new settings arrived. Its
 // group may never have a server again, so it starts over at the gate that has those settings. A
 // jobSearch starts a request over in the same way.
@@ -31,11 +43,12 @@ type handover struct {
 	keyClient *clientlimit.Client
 }
 
-// takeOver continues what earlier gates have begun. from is zero at the first one.
-func (call *request) takeOver(from handover) {
+// takeOver continues what earlier gates have begun. from is zero at the first one. It returns the
+// search that goes on, or nil.
+func (call *request) takeOver(from handover) (search *jobSearch) {
 	call.MayReroute = call.Config.IsApp && from.count < maxHandovers
 	if from.search != nil && from.search.config == call.Config {
-		call.search = from.search
+		search = from.search
 	}
 	if from.count > 0 {
 		call.ID = from.id
@@ -43,13 +56,14 @@ func (call *request) takeOver(from handover) {
 		call.reply.early = from.early
 		call.Upload.HasBody = false // nothing of it is left on the connection
 	}
+	return search
 }
 
-// handOver returns the request for the next gate. It undoes the checks' changes to the query and
+// handOver returns the request for the next gate. It undoes the changes to the query and
 // the body.
 func (call *request) handOver(original *http.Request, originalQuery string, from handover) *handover {
-	body := call.originalBody
-	if !call.bodyReplaced {
+	body := call.content.original
+	if !call.content.replaced {
 		body, _ = call.Body.Whole(call.Length) // Exchange.Rerouted requires a whole body
 	}
 
@@ -61,8 +75,8 @@ func (call *request) handOver(original *http.Request, originalQuery string, from
 	to := &handover{request: next, id: call.ID, early: call.reply.early, count: from.count + 1}
 	to.keyClient = call.keyClient
 	call.keyClient = nil
-	if call.searchGoesOn {
-		to.search = call.search
+	if call.restart == atNextGroup {
+		to.search = call.target.search
 	}
 	return to
 }

@@ -18,55 +18,45 @@ import (
 // for a key's name, and finds the options of that name in its table. Its attempts then say which
 // limits it has applied, and a member holds those attempts only to a ceiling.
 
-// identifyKey is authenticate for an application gate. It leaves the refusal of a key to the
-// members, except for an upload, which it would have to store first.
-func (c *checker) identifyKey() *protocol.Failure {
-	app := c.cfg.app
-	if app == nil {
-		return nil
-	}
-	options := app.table.Load().KeyOptions
-	membersHaveKeys := options != nil
-	if !membersHaveKeys {
-		return nil
-	}
-
-	call := c.call
-	keys := offeredKeys(c.r)
-	limitsNeedName := len(options) > 0 || c.admission.countsRequests()
+// lookUpKey is identify for an application gate. It leaves the refusal of a key to the members,
+// except for an upload, which it would have to store first.
+func (g *Gate) lookUpKey(call *request, r *http.Request) (clientKey, *protocol.Failure) {
+	app := g.cfg.app
+	keys := offeredKeys(r)
+	limitsNeedName := len(app.table.Load().KeyOptions) > 0 || g.admission.countsRequests()
 	if len(keys) > 0 && !limitsNeedName && !call.isUpload() {
 		// Only logs and metrics need the name, so the request does not wait for the lookup.
-		call.appKeyName = c.client.KeyNames.Name(c.r.Context(), call.Group, keys, 0)
-		if call.appKeyName == "" {
-			call.unnamedKeys = keys
+		if name := g.client.KeyNames.Name(r.Context(), call.Group, keys, 0); name != "" {
+			return clientKey{name: name}, nil
 		}
-		return nil
+		return clientKey{pending: keys}, nil
 	}
-	checked := len(keys) == 0
+
+	name := ""
+	checked := true
 	if len(keys) > 0 {
-		name, answered, failure := c.client.KeyNames.AwaitName(c.r.Context(), call.Exchange, keys)
+		var failure *protocol.Failure
+		name, checked, failure = g.client.KeyNames.AwaitName(r.Context(), call.Exchange, keys)
 		if failure != nil {
-			return failure
+			return clientKey{}, failure
 		}
-		checked = answered
-		call.appKeyName = name
-		call.keyUnknown = call.appKeyName == ""
-		call.keyPolicy = app.policies.Policy(call.appKeyName)
 	}
-	call.lacksKey = call.appKeyName == ""
-	if call.lacksKey && checked && call.isUpload() {
-		return call.Unauthorized()
+	key := clientKey{name: name, policy: app.policies.Policy(name), missing: name == ""}
+	if key.missing && checked && call.isUpload() {
+		return key, protocol.Unauthorized()
 	}
-	return nil
+	return key, nil
 }
 
-// finishKeyName gives a request that has ended the name for which identifyKey has not waited.
-func (g *Gate) finishKeyName(ctx context.Context, call *request) {
+// finalKey returns the key of a request that has ended, with the name for which lookUpKey has not
+// waited.
+func (g *Gate) finalKey(ctx context.Context, call *request) clientKey {
 	const maxWait = 250 * time.Millisecond // only a key's first requests can outrun their lookup
-	if call.unnamedKeys != nil {
-		call.appKeyName = g.client.KeyNames.Name(ctx, call.Group, call.unnamedKeys, maxWait)
-		call.lacksKey = call.appKeyName == ""
+	if call.key.pending == nil {
+		return call.key
 	}
+	name := g.client.KeyNames.Name(ctx, call.Group, call.key.pending, maxWait)
+	return clientKey{name: name, missing: name == ""}
 }
 
 // serveKeyName tells an application gate the name of its client's key.
@@ -89,7 +79,7 @@ func (call *request) countedLimits() (counted []string) {
 	if call.keyClient != nil {
 		counted = append(counted, protocol.CountedKey)
 	}
-	if call.Client != nil && call.route.Clients.countsRequests() && !call.keyUnknown {
+	if call.Client != nil && call.target.route.Clients.countsRequests() && !call.key.missing {
 		counted = append(counted, protocol.CountedClient)
 	}
 	return counted
@@ -103,7 +93,7 @@ func (call *request) admitTo(
 	r *http.Request,
 	rated bool,
 ) (client *clientlimit.Client, _ *protocol.Failure) {
-	countedByApp := call.app != nil && !call.app.support && slices.Contains(call.app.counted, kind)
+	countedByApp := call.head.app != nil && !call.target.support && slices.Contains(call.head.app.counted, kind)
 	if countedByApp {
 		table = table.Ceiling()
 	}

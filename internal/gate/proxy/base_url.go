@@ -4,46 +4,76 @@ package proxy
 
 import (
 	"cmp"
-	"fmt"
-	"net/http"
-	"net/url"
 	"slices"
 	"strings"
 
-	"github.com/hastate/hastate/internal/gate/protocol"
 	"github.com/hastate/hastate/internal/gate/routing"
 )
 
 // basePrefix precedes the name in a model's base URL.
 const basePrefix = "/m/"
 
-// routeByBase routes a request whose base URL or protocol.HeaderModel selects a group, and reports
-// whether it is one.
-func (g *Gate) routeByBase(call *request, r *http.Request) bool {
-	name, group := g.cfg.baseIn(r.Host, r.URL.Path)
-	call.baseInPath = group != ""
-	if group == "" && len(g.cfg.Groups) > 0 {
-		name = r.Header.Get(protocol.HeaderModel)
-		group = g.cfg.groupNamed(r.Host, name)
+// base is a request's choice of a model by a base URL, or by protocol.HeaderModel. It is zero without
+// one.
+type base struct {
+	name string
+	// group is empty if there is no such model.
+	group string
+	// inPath is set if the path starts with the base URL of an existing model.
+	inPath bool
+}
+
+// prefix returns the base URL.
+func (b base) prefix() string { return basePrefix + b.name }
+
+// baseOf returns the choice that a request makes in its path, or else in its header.
+func (s *Settings) baseOf(host, path, inHeader string) base {
+	if name, group := s.baseIn(host, path); group != "" {
+		return base{name: name, group: group, inPath: true}
 	}
-	if group == "" {
-		return false
+	if len(s.Groups) == 0 {
+		return base{}
 	}
-	call.base = basePrefix + name
-	if inURL, _ := g.cfg.baseIn(r.Host, call.base); inURL != name {
-		call.base = basePrefix + group // a member could not read this header's name in a path
+	return base{name: inHeader, group: s.groupNamed(host, inHeader)}
+}
+
+// unknownBase returns the model that a request selects in one of those ways although there is none.
+func (g *Gate) unknownBase(h *head) (name string, found bool) {
+	if h.base.group != "" || len(g.cfg.Groups) == 0 {
+		return "", false
+	}
+	if h.base.name != "" {
+		return h.base.name, true
 	}
 
-	// The request is routed as if it had named the group. A model's name also selects its route.
-	rest := *r.URL
-	call.stripBase(&rest)
-	route, byModel := g.cfg.route(group, r.Host, rest.Path)
-	if named, found := routeNaming(byModel, name); found {
-		route = named
+	// A server may have paths of its own below the prefix.
+	rest, hasPrefix := strings.CutPrefix(h.info.ServerPath, basePrefix)
+	if !hasPrefix || !h.route.Protect || h.claim.listed || g.passesEverywhere(h) {
+		return "", false
 	}
-	call.setRoute(route, r)
-	call.byModel = byModel
-	return true
+	name, _, _ = strings.Cut(rest, "/")
+	return name, true
+}
+
+// routingPrefix returns what a member must put before the server's path to find the same route as
+// this application gate, or "". Any choice of a group reaches the member as a base URL.
+func (g *Gate) routingPrefix(h *head, t *target) (prefix string) {
+	_, hasBase := g.cfg.Groups[t.route.Group]
+	leftWildcard := h.claim.groups != nil && !h.claim.listed && t.info.ModelName == ""
+	switch {
+	case h.base.group != "":
+		prefix = h.base.prefix()
+		if inURL, _ := g.cfg.baseIn(h.host, prefix); inURL != h.base.name {
+			prefix = basePrefix + h.base.group // a member could not read this header's name in a path
+		}
+	case leftWildcard && hasBase && !t.info.Unrated && !suitsAnyGroup(h, t):
+		prefix = basePrefix + t.route.Group // during an upgrade, a member may give the path to the wildcard
+	}
+
+	if t.route.StripPath {
+		return prefix + t.route.Path
+	}
+	return prefix
 }
 
 // baseIn returns the name in the base URL at the start of a path, and its group. The group is empty
@@ -85,57 +115,4 @@ func (s *Settings) groupNamed(host, name string) string {
 		return ""
 	}
 	return group
-}
-
-// checkBase refuses a request that selects a model in one of those ways, if there is no such model.
-func (c *checker) checkBase() *protocol.Failure {
-	call := c.call
-	if call.base != "" || len(c.cfg.Groups) == 0 {
-		return nil
-	}
-	if name := c.r.Header.Get(protocol.HeaderModel); name != "" {
-		return call.modelNotFound(name)
-	}
-
-	// A server may have paths of its own below the prefix.
-	rest, hasPrefix := strings.CutPrefix(call.Info.ServerPath, basePrefix)
-	if !hasPrefix || !call.Protect || call.owners != nil || c.passesEverywhere() {
-		return nil
-	}
-	name, _, _ := strings.Cut(rest, "/")
-	return call.modelNotFound(name)
-}
-
-// modelNotFound refuses a request for a model that it cannot reach.
-func (call *request) modelNotFound(model string) *protocol.Failure {
-	call.Info.ModelName = model // for the log
-	reason := fmt.Sprintf("model %.200q not found: see /v1/models", model)
-	if call.base != "" {
-		reason = fmt.Sprintf("model %.200q not found at %.200s: see %.200[2]s/v1/models", model, call.base)
-	}
-	return call.Reject("model", &protocol.Failure{Status: http.StatusNotFound, Reason: reason, Code: "model_not_found"})
-}
-
-// stripBase removes the base URL from the request's path.
-func (call *request) stripBase(u *url.URL) {
-	if call.baseInPath {
-		strip(u, call.base)
-	}
-}
-
-// stripPrefixes turns the client's URL into the server's.
-func (call *request) stripPrefixes(u *url.URL) {
-	call.stripBase(u)
-	if call.route.StripPath {
-		strip(u, call.route.Path)
-	}
-}
-
-// routingPrefix returns what a member must put before the server's path to find the same route, or
-// "". A name in protocol.HeaderModel reaches the member as a base URL too.
-func (call *request) routingPrefix() string {
-	if call.route.StripPath {
-		return call.base + call.route.Path
-	}
-	return call.base
 }

@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"sync/atomic"
 
 	"github.com/hastate/hastate/internal/gate/buffer"
 	"github.com/hastate/hastate/internal/gate/exchange"
@@ -15,10 +16,35 @@ import (
 	"github.com/hastate/hastate/internal/gate/reqinfo"
 )
 
+// content reads, scans and edits a request's body. Parse reads it up to its names, and prepare reads
+// what else the request's target needs.
+type content struct {
+	*Gate
+	call *request
+	// r is the request as it arrived.
+	r *http.Request
+	// fields has what was read of the body so far. It is nil until openBody.
+	fields *reqinfo.Fields
+	// unreadable is why the gate cannot tell what the body means, or nil. Such a request is refused
+	// if its route or owner depends on that. Otherwise it goes to the primary as it is, and only
+	// once.
+	unreadable *protocol.Failure
+	// tolerant is set if the gate does not know the body's API, so that its content must not fail it.
+	tolerant bool
+	// checkRest runs for each part of the body that is read after Authorize. It may be nil.
+	checkRest func() *protocol.Failure
+	// forbidden is set if a message has named a model that the key may not use.
+	forbidden atomic.Bool
+	// replaced is set if the server gets another body than the client sent.
+	replaced bool
+	// original is the client's body, if that was replaced and the request may start over.
+	original []byte
+}
+
 // readBody buffers and decompresses the request's body, and sets c.fields and c.unreadable. Several
-// checks may call it. If the body is too large for the buffer, it reads on only while needsMore
+// steps may call it. If the body is too large for the buffer, it reads on only while needsMore
 // returns true; a nil needsMore wants no part of such a body.
-func (c *checker) readBody(needsMore func() bool) *protocol.Failure {
+func (c *content) readBody(needsMore func() bool) *protocol.Failure {
 	call := c.call
 	compressed := c.compressed()
 	c.openBody()
@@ -46,7 +72,7 @@ func (c *checker) readBody(needsMore func() bool) *protocol.Failure {
 	}
 
 	// Python servers read JSON in UTF-16 and UTF-32, but the scanner does not.
-	isJSON := call.Info.Dialect != nil || strings.Contains(c.r.Header.Get("Content-Type"), "json")
+	isJSON := call.Info.Dialect != nil || strings.Contains(call.head.contentType, "json")
 	if isJSON && c.fields.Wide() {
 		c.unreadable = &protocol.Failure{
 			Status: http.StatusBadRequest,
@@ -58,12 +84,12 @@ func (c *checker) readBody(needsMore func() bool) *protocol.Failure {
 
 // compressed reports whether the body is compressed as a whole, which only the client's own can be.
 // gRPC has messages, which the gate neither decompresses nor scans.
-func (c *checker) compressed() bool {
-	return !c.call.bodyReplaced && !c.call.GRPC && reqinfo.Encoding(c.r.Header) != ""
+func (c *content) compressed() bool {
+	return !c.replaced && !c.call.GRPC && reqinfo.Encoding(c.r.Header) != ""
 }
 
 // openBody sets up the buffer and c.fields, unless that was done. It reads nothing.
-func (c *checker) openBody() {
+func (c *content) openBody() {
 	call := c.call
 	if call.Body != nil {
 		return
@@ -79,7 +105,7 @@ func (c *checker) openBody() {
 }
 
 // resetFields starts the scan of a new body.
-func (c *checker) resetFields() { c.fields = reqinfo.NewFields(c.r.Header.Get("Content-Type")) }
+func (c *content) resetFields() { c.fields = reqinfo.NewFields(c.call.head.contentType) }
 
 // fillBody reads the body into memory until it ends or the buffer's limits are reached. For a body
 // that is known not to fit, the buffer grows only while needsMore returns true. That may be nil.
@@ -113,8 +139,8 @@ func (call *request) uploadFailure() *protocol.Failure {
 	return nil
 }
 
-// newBody returns a buffer for a body that the checks read. length is -1 if it is unknown.
-func (c *checker) newBody(source io.Reader, length int64) *buffer.Body {
+// newBody returns a buffer for a body that the steps read. length is -1 if it is unknown.
+func (c *content) newBody(source io.Reader, length int64) *buffer.Body {
 	call := c.call
 	return &buffer.Body{
 		Source:   source,
@@ -130,7 +156,7 @@ func (c *checker) newBody(source io.Reader, length int64) *buffer.Body {
 // decompress replaces a compressed body with its content, which the model server then gets too. It
 // returns a failure if that content is empty or the scanner refuses it. If the content cannot be
 // read, it only sets c.unreadable, because the request may still be forwarded as it is.
-func (c *checker) decompress() *protocol.Failure {
+func (c *content) decompress() *protocol.Failure {
 	call := c.call
 	compressed, whole := call.Body.Whole(call.Length)
 	alreadyTried := call.Trusted() // a member forwards a compressed body only if it failed at this
@@ -140,34 +166,34 @@ func (c *checker) decompress() *protocol.Failure {
 	}
 
 	const unknownLength = -1
-	content := c.newBody(nil, unknownLength)
+	plain := c.newBody(nil, unknownLength)
 	err := reqinfo.Decompress(reqinfo.Encoding(c.r.Header), compressed, func(decoder io.Reader) {
-		content.Source = c.scanned(decoder)
-		content.ReadAll()
-		content.Source = nil // frees the decoder
+		plain.Source = c.scanned(decoder)
+		plain.ReadAll()
+		plain.Source = nil // frees the decoder
 	})
-	if content.Ended.Load() && content.BytesRead > 0 {
-		call.replaceBody(content)
+	if plain.Ended.Load() && plain.BytesRead > 0 {
+		call.replaceBody(plain)
 		return nil
 	}
 
 	// Forget what was decompressed, and say why that failed.
-	content.Release()
+	plain.Release()
 	c.resetFields()
 	switch {
-	case content.Refusal.Load() != nil:
-		return content.Refusal.Load()
-	case content.Ended.Load():
+	case plain.Refusal.Load() != nil:
+		return plain.Refusal.Load()
+	case plain.Ended.Load():
 		return protocol.BadRequest(errors.New("the compressed request body is empty"))
 	case errors.Is(err, reqinfo.ErrEncoding):
 		c.unreadable = &protocol.Failure{Status: http.StatusUnsupportedMediaType, Reason: err.Error()}
-	case err != nil || content.Broken():
+	case err != nil || plain.Broken():
 		c.unreadable = &protocol.Failure{
 			Status: http.StatusBadRequest,
 			Reason: "the request body does not match its Content-Encoding",
 		}
 	default:
-		c.unreadable = c.notBuffered(content, "the content of a compressed request")
+		c.unreadable = c.notBuffered(plain, "the content of a compressed request")
 	}
 	return nil
 }
@@ -175,18 +201,18 @@ func (c *checker) decompress() *protocol.Failure {
 // replaceBody makes the gate send body, which is whole and not compressed, in place of the
 // client's.
 func (call *request) replaceBody(body *buffer.Body) {
-	if call.MayReroute && !call.bodyReplaced {
-		call.originalBody, _ = call.Body.Whole(call.Length) // only a whole body is replaced
+	if call.MayReroute && !call.content.replaced {
+		call.content.original, _ = call.Body.Whole(call.Length) // only a whole body is replaced
 	}
 	call.Body.Close()
 	call.Body = body
 	call.Length = body.BytesRead
-	call.bodyReplaced = true
+	call.content.replaced = true
 }
 
-// replaceAndScan is replaceBody for a check. It scans the new body, because later checks use the
+// replaceAndScan is replaceBody before inspect. It scans the new body, because later steps use the
 // offsets of its fields.
-func (c *checker) replaceAndScan(data []byte) *protocol.Failure {
+func (c *content) replaceAndScan(data []byte) *protocol.Failure {
 	call := c.call
 	body := buffer.Whole(data, &c.shared.Kept)
 	body.Once = call.Body.Once
@@ -203,7 +229,7 @@ func (c *checker) replaceAndScan(data []byte) *protocol.Failure {
 // or replaced.
 func (call *request) setBodyHeaders(out *http.Request) {
 	// Drop what described the client's bytes.
-	if call.bodyReplaced {
+	if call.content.replaced {
 		out.Trailer = nil
 		out.Header.Del("Content-Digest")
 		out.Header.Del("Content-Md5")
@@ -221,7 +247,7 @@ func (call *request) setBodyHeaders(out *http.Request) {
 
 // notBuffered refuses a request that the gate must read to its end, and could not. Either the body
 // can never fit, or the buffer is full for now. what names the request in the message.
-func (c *checker) notBuffered(body *buffer.Body, what string) *protocol.Failure {
+func (c *content) notBuffered(body *buffer.Body, what string) *protocol.Failure {
 	limit := min(body.MaxBody, c.cfg.Limits.KeptBytes)
 	leastLength := max(body.Length, body.BytesRead+1) // at least one byte is still unread
 	if leastLength <= limit {
@@ -234,15 +260,15 @@ func (c *checker) notBuffered(body *buffer.Body, what string) *protocol.Failure 
 }
 
 // scanned returns a reader that passes a body through the scanner of the current fields.
-func (c *checker) scanned(source io.Reader) io.Reader {
-	return &scannedBody{source: source, checker: c, fields: c.fields}
+func (c *content) scanned(source io.Reader) io.Reader {
+	return &scannedBody{source: source, content: c, fields: c.fields}
 }
 
 // scannedBody scans a body as it is read. That goes on if the gate forwards the body before it has
 // all of it: a refusal then aborts the upload, so that the server never has the whole request.
 type scannedBody struct {
 	source  io.Reader
-	checker *checker
+	content *content
 	// fields is nil once scanning has stopped.
 	fields *reqinfo.Fields
 }
@@ -254,7 +280,7 @@ func (s *scannedBody) Read(p []byte) (int, error) {
 		return n, err
 	}
 	refusal := s.fields.Scan(p[:n])
-	if check := s.checker.checkLateHint; check != nil {
+	if check := s.content.checkRest; check != nil {
 		if failure := check(); failure != nil {
 			return 0, failure
 		}
@@ -263,17 +289,17 @@ func (s *scannedBody) Read(p []byte) (int, error) {
 		return n, err
 	}
 
-	call := s.checker.call
+	call := s.content.call
 	switch {
-	case call.Trusted() || s.checker.tolerant:
+	case call.Trusted() || s.content.tolerant:
 		// The server may have any API, or a member has let this body pass and would only send it
 		// again after a refusal. So forward it, and stop scanning.
-		s.checker.unreadable = protocol.BadRequest(refusal)
+		s.content.unreadable = protocol.BadRequest(refusal)
 		s.fields = nil
 		return n, err
 	case errors.Is(refusal, reqinfo.ErrLateReference):
 		// The ID of a stored response came after the part that checkPrevious could buffer.
-		return 0, s.checker.notBuffered(call.Body, "a request that names a stored response")
+		return 0, s.content.notBuffered(call.Body, "a request that names a stored response")
 	default:
 		return 0, protocol.BadRequest(refusal)
 	}

@@ -30,12 +30,7 @@ func (g *Gate) requiresKeys() bool {
 
 // takeBrowserKey moves a browser's key to one of the keyHeaders. So no URL that a gate sends on has
 // the key.
-func (c *checker) takeBrowserKey() *protocol.Failure {
-	r := c.r
-	if !c.requiresKeys() {
-		return nil
-	}
-
+func takeBrowserKey(r *http.Request) {
 	// A browser adds a saved password to any page's requests, so other sites must not gain from it.
 	if user, password, ok := r.BasicAuth(); ok && !fromOtherSite(r) {
 		r.Header.Set("Authorization", "Bearer "+cmp.Or(password, user))
@@ -52,7 +47,6 @@ func (c *checker) takeBrowserKey() *protocol.Failure {
 	if _, rest := cutKey(query); rest != query {
 		r.Header.Set("Referer", strings.TrimSuffix(page+"?"+rest, "?"))
 	}
-	return nil
 }
 
 // cutKey removes keyParameter from a query. key is empty unless it can be sent in a header.

@@ -42,17 +42,21 @@
 //
 // # Layout
 //
-// This package has the settings, the checks that each role must pass, and the assembly. Package
+// This package has the settings, the steps that decide about a request, and the assembly. Package
 // clientside works for clients, package serverside stands before the local servers, and package
-// protocol is what gates say to each other. Start reading at Gate.ServeHTTP.
+// protocol is what gates say to each other. Start reading at Gate.ServeHTTP, and then Gate.decide.
 //
 //   - gate.go, config.go, validate.go: the Gate and its settings
 //   - instance.go, reload.go: what the node calls
 //   - serve.go, request.go, endpoints.go: the path of a request, and calls between gates
-//   - checks.go: the table of all checks, and those of the request line
-//   - api_keys.go, admission.go, inspect.go: authentication, limits, and what a body says
-//   - route.go, model_*.go: routes, aliases and lists of models
-//   - upload.go, body.go: reading and buffering a request's body
+//   - decide.go: the order of the steps
+//   - parse_head.go, parse_names.go: Parse, which finds what a request says
+//   - resolve.go, job_search.go: Resolve, which finds its target
+//   - authorize.go, guard.go: Authorize, and its checks of what comes later in a request
+//   - route.go, base_url.go, group_paths.go, model_route.go, key_models.go: the rules of those steps
+//   - api_keys.go, admission.go: authentication and limits
+//   - upload.go, body.go, spool.go, inspect.go: reading and buffering a request's body
+//   - model_alias.go, model_list.go, model_lookup.go: aliases and lists of models
 //   - rewrite.go: what changes in a request and in its response
 //   - reply.go, early_stream.go, error_response.go: writing to the client
 //   - stored_responses.go, response_owner.go: the Responses API
@@ -64,7 +68,7 @@
 //
 // # Concurrency
 //
-// A Gate's settings never change. A request's checks and its response run on the goroutine of its
+// A Gate's settings never change. A request's steps and its response run on the goroutine of its
 // HTTP handler, so its state needs no lock, except what timers, events and the upload share with
 // that goroutine. Gate.Run starts the background tasks, and a loop that has both halves check their
 // attempts. The node reports changes of a lease from its own goroutines: see Gate.RoleChanged.

@@ -3,7 +3,6 @@
 package proxy
 
 import (
-	"cmp"
 	"net/http"
 	"slices"
 	"time"
@@ -16,9 +15,9 @@ import (
 const shortestTimeout = 2 * time.Second
 
 // classify sets the Ending and the Cause of a client's request.
-func (call *request) classify(outcome *exchange.Outcome) {
+func (call *request) classify(outcome *exchange.Outcome, key *clientKey) {
 	end := func(kind, reason, cause string) {
-		outcome.Ending = traffic.Ending{Group: call.knownGroup(), Key: call.keyName(), Outcome: kind, Reason: reason}
+		outcome.Ending = traffic.Ending{Group: call.knownGroup(), Key: key.name, Outcome: kind, Reason: reason}
 		outcome.Cause = cause
 	}
 	responded := call.Result.Status != 0
@@ -32,7 +31,7 @@ func (call *request) classify(outcome *exchange.Outcome) {
 	case outcome.Code >= http.StatusInternalServerError || call.Result.Fault != nil:
 		end(traffic.Failed, traffic.FailedAtServer, "the model server reported an error")
 	case outcome.Code >= http.StatusBadRequest && outcome.Code != codeGone:
-		end(traffic.Refused, call.refusalReason(outcome.Code), call.refusalCause())
+		end(traffic.Refused, call.refusalReason(outcome.Code, key), call.refusalCause())
 	case outcome.Broken() && responded:
 		end(traffic.Failed, traffic.FailedCut, "the response was cut")
 	case !clientLeft:
@@ -49,9 +48,9 @@ func (call *request) classify(outcome *exchange.Outcome) {
 }
 
 // refusalReason returns the reason for a 4xx status, whether a gate or a server has sent it.
-func (call *request) refusalReason(status int) string {
+func (call *request) refusalReason(status int, key *clientKey) string {
 	// An application gate may find another fault first, because it leaves the key to the members.
-	if call.lacksKey && call.failure != nil {
+	if key.missing && call.failure != nil {
 		return traffic.RefusedKey
 	}
 
@@ -91,7 +90,7 @@ func (call *request) rejectedFor(reason string) bool {
 // knownGroup returns the request's group, or "" if that is only the default for a model that was
 // not found or not read, or a name that the client may have made up.
 func (call *request) knownGroup() string {
-	unrouted := call.Role == exchange.Client && !call.routed && call.hasChoice()
+	unrouted := call.Role == exchange.Client && !call.target.resolved && call.head.hasChoice()
 	if unrouted || call.rejectedFor("model") {
 		return ""
 	}
@@ -100,6 +99,3 @@ func (call *request) knownGroup() string {
 	}
 	return call.Label()
 }
-
-// keyName returns the name of the client's API key for logs and metrics, or "".
-func (call *request) keyName() string { return cmp.Or(call.KeyName, call.appKeyName) }

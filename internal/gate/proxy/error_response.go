@@ -34,11 +34,11 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 		panic(http.ErrAbortHandler)
 	}
 	if call.MayReroute && failure.Code == exchange.CodeRerouted {
-		call.rerouted = true // no failure: the Gate with the newer settings takes the request
+		call.restart = atNewerGate // no failure: the Gate with the newer settings takes the request
 		return
 	}
 
-	if call.search.goesOn(failure.Status) {
+	if call.target.search.goesOn(failure.Status) {
 		call.leaveGroup()
 		return
 	}
@@ -57,7 +57,7 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 	// decides whether to retry. The exception is a 4xx for an application gate, which passes that
 	// on to its client unchanged.
 	header := w.Header()
-	refusesAppClient := call.app != nil && failure.Status < http.StatusInternalServerError
+	refusesAppClient := call.head.app != nil && failure.Status < http.StatusInternalServerError
 	if call.FromGate() && !refusesAppClient {
 		failure.Write(w)
 		return
@@ -67,7 +67,7 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 	if refusesAppClient {
 		header.Set(protocol.HeaderRefusal, protocol.RefusedClient)
 	}
-	if call.app != nil {
+	if call.head.app != nil {
 		failure.Describe(header)
 	}
 
@@ -76,13 +76,13 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 		header.Set("WWW-Authenticate", g.challenge(call, r))
 	}
 	allowOrigin(header, r)
-	if call.app == nil && g.passPreflight(w, r) {
+	if call.head.app == nil && g.passPreflight(w, r) {
 		return
 	}
 	writeFailure(w, r, call, failure)
 }
 
-// failureFor returns the failure that explains an error of the checks or of the reverse proxy. If
+// failureFor returns the failure that explains an error of decide or of the reverse proxy. If
 // the client has left, there is none.
 func (call *request) failureFor(err error) (failure *protocol.Failure, clientLeft bool) {
 	switch {
@@ -90,8 +90,8 @@ func (call *request) failureFor(err error) (failure *protocol.Failure, clientLef
 		// The gate has aborted the upload, so err only says that the server got an incomplete
 		// request.
 		return call.Body.Refusal.Load(), false
-	case call.forbiddenMessage.Load():
-		return call.keyForbidden(), false
+	case call.content.forbidden.Load():
+		return call.Reject("key", keyForbidden()), false
 	case errors.As(err, &failure):
 		return failure, false
 	case call.Slow.Load():
@@ -109,6 +109,11 @@ func (call *request) failureFor(err error) (failure *protocol.Failure, clientLef
 		failure.Started = call.Owner != nil && call.Owner.Attempted()
 		return failure, false
 	}
+}
+
+// unrouted returns what writeFailure needs to know of a request that is refused before it is opened.
+func unrouted(r *http.Request) *request {
+	return &request{Exchange: &exchange.Exchange{Facts: exchange.Facts{GRPC: isGRPC(r)}}}
 }
 
 // setFailureHeaders tells a client whether and when to retry.

@@ -6,7 +6,9 @@ import (
 	"maps"
 	"net/http"
 	"slices"
+	"strings"
 
+	"github.com/hastate/hastate/internal/engine/kinds"
 	"github.com/hastate/hastate/internal/gate/inference"
 	"github.com/hastate/hastate/internal/gate/reqinfo"
 )
@@ -64,71 +66,124 @@ func (o *ownPaths) owners(method, path string) []string {
 	return slices.DeleteFunc(slices.Clone(o.groups), func(group string) bool { return !o.has(group, method, path) })
 }
 
-// classify applies what a group says about a request, which overrides what the gate knows about the
-// path. If both lists match, the more specific pattern decides. It reports whether the request must
-// run only once.
-func (o *ownPaths) classify(group, method string, info *reqinfo.Info) (once bool) {
-	rules, hasPaths := o.rules[group]
-	if !hasPaths || info.Unrated || method == http.MethodOptions {
-		return false
+// isOwnServer reports whether a group runs a program of which the gate knows only what the operator
+// says. Without Protect or any listed path, the operator has left that to the known APIs.
+func (g *Gate) isOwnServer(route Route) bool {
+	kind := g.shared.Cluster.KindName(route.Group)
+	if local := g.server.Server(route.Group); local != nil && kind == "" {
+		kind = local.Kind
 	}
-	asOnce := rules.once.Specificity(method, info.ServerPath)
-	asStateless := rules.stateless.Specificity(method, info.ServerPath)
-	switch {
-	case asStateless > asOnce:
-		info.SetStateless()
-	case asOnce > 0:
-		info.SetOnce()
-		return true
-	}
-	return false
+	_, listsPaths := g.own.rules[route.Group]
+	return kind != "" && (listsPaths || route.Protect) && kinds.Of(kind).Generic
 }
 
-// routeByPath directs a request to a group that has it as its own. Among several, it keeps the
-// default if it can. A model's name may still select another route.
-func (g *Gate) routeByPath(call *request, r *http.Request) {
-	call.owners = g.own.owners(r.Method, call.Info.ServerPath)
-	if call.owners == nil || slices.Contains(call.owners, call.Group) {
-		return
+// takesOnlyListed reports whether a request is closed to a route's servers unless their group lists it.
+func (g *Gate) takesOnlyListed(route Route, method, path string) bool {
+	_, listsPaths := g.own.rules[route.Group]
+	return listsPaths && route.Protect && g.isOwnServer(route) && !inference.Unmistakable(method, path)
+}
+
+// classify applies what a group says about a request, which overrides what the gate knows about the
+// path. If both lists match, the more specific pattern decides.
+func (g *Gate) classify(route Route, h *head, info reqinfo.Info) reqinfo.Info {
+	rules := g.own.rules[route.Group]
+	asOnce := rules.once.Specificity(h.method, info.ServerPath)
+	asStateless := rules.stateless.Specificity(h.method, info.ServerPath)
+	switch {
+	case info.Unrated || h.method == http.MethodOptions:
+	case asStateless > asOnce:
+		info.SetStateless()
+	case asOnce > 0 || (!h.reads() && g.isOwnServer(route)):
+		info.SetOnce()
+	}
+	if h.webSocket {
+		info.Stateless = false
+		info.Repeatable = false
+	}
+
+	switch h.method {
+	case http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodTrace, http.MethodPut, http.MethodDelete:
+		info.Idempotent = !h.grpc && !h.webSocket && (!info.RunsOnce || h.hasIdempotencyKey)
+	default:
+		info.Idempotent = h.hasIdempotencyKey
+	}
+	return info
+}
+
+// claim says which groups a path leads to if its request names no model.
+type claim struct {
+	// groups is nil if the path leads to any group.
+	groups []string
+	// listed is set if they have the path as their own.
+	listed bool
+}
+
+// admits reports whether a request that names no model may take a route.
+func (c claim) admits(route Route) bool {
+	return c.groups == nil || slices.Contains(c.groups, route.Group)
+}
+
+// claimOn returns the claim on a request's path.
+func (g *Gate) claimOn(h *head) claim {
+	if len(g.own.groups) == 0 {
+		return claim{}
+	}
+	path := h.info.ServerPath
+	owners := g.own.owners(h.method, path)
+	if owners == nil && !g.takesOnlyListed(h.route, h.method, path) {
+		return claim{}
+	}
+
+	// A pattern claims a path that other models have too only if it spells out as much as the API does.
+	standard := inference.StandardLiterals(h.method, path)
+	if strings.HasPrefix(path, basePrefix) {
+		standard = 1
+	}
+	isAlone := !h.hasChoice() && slices.Contains(owners, h.route.Group)
+	spelled := slices.DeleteFunc(slices.Clone(owners), func(group string) bool {
+		rules := g.own.rules[group]
+		return !isAlone && max(rules.once.Literals(h.method, path), rules.stateless.Literals(h.method, path)) < standard
+	})
+	if len(spelled) > 0 {
+		return claim{groups: spelled, listed: true}
+	}
+
+	// It goes to the servers that are known to have such paths, and only without any to a wildcard.
+	var known []string
+	for _, route := range onePerGroup(append([]Route{h.route}, h.routes...)) {
+		if !slices.Contains(owners, route.Group) && !g.isOwnServer(route) {
+			known = append(known, route.Group)
+		}
+	}
+	if known == nil {
+		return claim{groups: owners}
+	}
+	return claim{groups: known}
+}
+
+// routeByPath returns the claim on a request's path, and a default route that the claim admits.
+// Among several, it keeps the current one if it can.
+func (g *Gate) routeByPath(h *head) (Route, claim) {
+	claimed := g.claimOn(h)
+	if claimed.admits(h.route) {
+		return h.route, claimed
 	}
 
 	// Prefer the routes that match the request anyway.
-	for _, route := range call.byModel {
-		if slices.Contains(call.owners, route.Group) {
-			call.setRoute(route, r)
-			return
-		}
+	if i := slices.IndexFunc(h.routes, claimed.admits); i >= 0 {
+		return h.routes[i], claimed
 	}
 
 	// A group that the client, or a route for the host or path, has chosen stays.
-	if call.Named || call.base != "" || !call.route.matchesAnyURL() {
-		call.owners = nil
-		return
+	if h.named || h.base.group != "" || !h.route.matchesAnyURL() {
+		return h.route, claim{}
 	}
-	route, _ := g.cfg.route(call.owners[0], r.Host, r.URL.Path)
-	call.setRoute(route, r)
+	route, _ := g.cfg.route(claimed.groups[0], h.host, h.path)
+	return route, claimed
 }
 
-// passesEverywhere reports whether the request's path is open on every group's routes, and not only
-// on those of its owners.
-func (c *checker) passesEverywhere() bool {
-	return inference.Allowed(c.r.Method, c.call.Info.ServerPath, c.admission.allowed)
-}
-
-// choices returns one route to each group that could serve a request which names no model. The
-// request's current route is first.
-func (call *request) choices() []Route {
-	routes := []Route{call.route}
-	for _, route := range onePerGroup(call.byModel) {
-		if route.Group != call.Group && call.mayDefaultTo(route) {
-			routes = append(routes, route)
-		}
-	}
-	return routes
-}
-
-// mayDefaultTo reports whether a request that names no model may take a route: its path is no
-// group's own, or it is that route's group's.
-func (call *request) mayDefaultTo(route Route) bool {
-	return call.owners == nil || slices.Contains(call.owners, route.Group)
+// passesEverywhere reports whether the request's path may be open on other routes than those of the
+// groups that list it.
+func (g *Gate) passesEverywhere(h *head) bool {
+	return inference.Allowed(h.method, h.info.ServerPath, g.admission.allowed)
 }

@@ -28,9 +28,9 @@ const (
 // messageLength returns the length in the header of a gRPC message.
 func messageLength(header []byte) int64 { return int64(binary.BigEndian.Uint32(header[1:])) }
 
-// hintInMessage returns the model in the first message of a known gRPC method, or "".
-func (c *checker) hintInMessage() string {
-	if !inference.NamesModelInMessage(c.call.Info.ServerPath) {
+// nameInMessage returns the model in the first message of a known gRPC method, or "".
+func (c *content) nameInMessage(method string) string {
+	if !inference.NamesModelInMessage(method) {
 		return ""
 	}
 
@@ -53,7 +53,7 @@ func (c *checker) hintInMessage() string {
 
 // messageStart returns the start of the request's first gRPC message, decompressed, and leaves the
 // body as it was. It waits for that message. The result is empty if the gate cannot read it.
-func (c *checker) messageStart() []byte {
+func (c *content) messageStart() []byte {
 	// If a read fails, the attempt meets the same error, because HTTP/2 repeats it.
 	body := c.r.Body
 	start, _ := io.ReadAll(io.LimitReader(body, grpcHeaderBytes))

@@ -32,15 +32,15 @@ func (call *request) isGRPCStream() bool {
 func (call *request) watchGRPC(res *http.Response) {
 	isGRPC := res.StatusCode == http.StatusOK && isGRPCType(res.Header.Get("Content-Type"))
 	if call.GRPC && isGRPC && !call.FromGate() {
-		call.messages = &wholeMessages{ReadCloser: res.Body}
-		res.Body = call.messages
+		call.rewriting.messages = &wholeMessages{ReadCloser: res.Body}
+		res.Body = call.rewriting.messages
 	}
 }
 
 // endLostGRPC is deferred. It ends a response whose server was lost with a status, in place of the
 // reset for which the reverse proxy has panicked.
 func (call *request) endLostGRPC() {
-	if call.messages == nil || !call.messages.lost {
+	if call.rewriting.messages == nil || !call.rewriting.messages.lost {
 		return
 	}
 	if cause := recover(); cause != nil && cause != http.ErrAbortHandler { //nolint:errorlint // as in net/http
@@ -49,7 +49,7 @@ func (call *request) endLostGRPC() {
 
 	code := codes.Unavailable
 	message := "the stream of group " + strconv.Quote(call.Group) + " has lost its model server"
-	if call.forbiddenMessage.Load() {
+	if call.content.forbidden.Load() {
 		code = codes.PermissionDenied
 		message = errForbiddenName.Error()
 	}

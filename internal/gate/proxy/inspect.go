@@ -4,6 +4,10 @@ package proxy
 
 import (
 	"net/http"
+	"strconv"
+	"strings"
+
+	"github.com/cespare/xxhash/v2"
 
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/gate/protocol"
@@ -11,24 +15,24 @@ import (
 )
 
 // inspect completes the request's Info. It reads the body only if the route acts on its content.
-func (c *checker) inspect() *protocol.Failure {
+func (c *content) inspect() *protocol.Failure {
 	call := c.call
 	c.defaultResumeMode()
 	if call.Length == 0 || call.Info.Session {
 		return nil
 	}
 
-	// Read the body if an earlier check has begun to, the response store needs it, or the route
+	// Read the body if an earlier step has begun to, the response store needs it, or the route
 	// can use it.
 	readingBegun := call.Body != nil
-	storeNeedsBody := call.stored != nil && c.r.Method == http.MethodPost
+	storeNeedsBody := call.target.stored && call.head.method == http.MethodPost
 	if !readingBegun && !storeNeedsBody && !c.wantsBody() {
 		c.acceptUpload()
 		return nil
 	}
 
 	// The gate does not know what the fields of a model's own API mean, so it refuses none.
-	if call.Info.DeclaredStateless && !call.knownInference && !readingBegun && !storeNeedsBody {
+	if call.Info.DeclaredStateless && !call.head.info.Repeatable && !readingBegun && !storeNeedsBody {
 		c.tolerant = true
 	}
 
@@ -78,7 +82,7 @@ func (c *checker) inspect() *protocol.Failure {
 
 // defaultResumeMode sets resume.Auto for a repeatable request whose route has no mode, if the route
 // is balanced or its group has inference servers. For a member's request, the member resumes.
-func (c *checker) defaultResumeMode() {
+func (c *content) defaultResumeMode() {
 	call := c.call
 	if call.Trusted() || !call.Info.Repeatable || call.Resume != resume.Off {
 		return
@@ -90,13 +94,13 @@ func (c *checker) defaultResumeMode() {
 
 // wantsBody reports whether the body is worth reading before the first attempt: the request may go
 // to another server than the primary, or warm one.
-func (c *checker) wantsBody() bool {
+func (c *content) wantsBody() bool {
 	call := c.call
 
 	// A WebSocket has no body to wait for. A sending gate that waits for 100 Continue may be unable
 	// to send its body twice, so it must not be asked for it before the request is admitted.
 	gateAwaitsContinue := call.FromGate() && call.Upload.Expects
-	if isUpgrade(c.r) || gateAwaitsContinue {
+	if call.head.webSocket || gateAwaitsContinue {
 		return false
 	}
 
@@ -106,9 +110,8 @@ func (c *checker) wantsBody() bool {
 
 // mayMove reports whether the request may go to another server than the primary, or to a second one.
 func (call *request) mayMove() bool {
-	resumes := call.Resume != resume.Off && call.Resume != resume.Never
 	balanced := call.Balance != "" || call.From.Placement != nil
-	return call.Info.Repeatable && (resumes || balanced || call.Fallback != nil)
+	return call.Info.Repeatable && (call.Resumes() || balanced || call.Fallback != nil)
 }
 
 // describe records what a whole, uncompressed body says. fields has scanned it.
@@ -118,4 +121,25 @@ func (call *request) describe(header http.Header, body []byte, fields *reqinfo.F
 	if call.Balance != "" && !call.FromGate() {
 		call.Info.SetPlacement(header, body, fields, kind)
 	}
+}
+
+// checkCrashes identifies a request that runs the model by a digest, and refuses it if it has
+// crashed servers.
+func (c *content) checkCrashes() *protocol.Failure {
+	call := c.call
+	usesModel := call.Info.NeedsEngine || call.Info.ModelSpecific
+	hasWholeBody := call.Info.Kept && call.Body != nil
+	switch {
+	case call.Trusted():
+		// Take the digest from the sending member, because a continuation has another body than the
+		// client's request. The header is DIGEST;LEVEL.
+		call.Digest, _, _ = strings.Cut(c.r.Header.Get(protocol.HeaderDigest), ";")
+	case usesModel && hasWholeBody:
+		body, _ := call.Body.Whole(call.Length)
+		seed := xxhash.Sum64String(call.Group + call.Info.CleanPath)
+		digest := xxhash.NewWithSeed(seed)
+		_, _ = digest.Write(body) // it never fails
+		call.Digest = strconv.FormatUint(digest.Sum64(), 16)
+	}
+	return call.CheckCrashes(nil) // nil: there is no attempt yet whose headers need the digest
 }

@@ -8,23 +8,25 @@ import (
 	"net/http"
 	"net/http/httputil"
 	"slices"
+	"strings"
 
 	"github.com/hastate/hastate/internal/gate/buffer"
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/inference"
 	"github.com/hastate/hastate/internal/gate/protocol"
+	"github.com/hastate/hastate/internal/gate/responses"
 )
 
 // jobSearch finds the group that has a job, for a request such as GET /v1/videos/ID, which names no
 // model. The job is at a primary, which any gate can find. So the request starts over at one group
-// after another, with all checks, until one knows the ID. No gate needs to remember the job.
+// after another, through all steps, until one knows the ID. No gate needs to remember the job.
 type jobSearch struct {
 	// config identifies the gate whose routes these are. One with newer settings starts again.
 	config *exchange.Config
 	// routes lead to the groups that have not refused the request. The first one has it now.
 	routes []Route
-	// keyName is that of the client's API key, or empty.
-	keyName string
+	// key is the client's, which the first turn has removed from the request.
+	key clientKey
 	// notFound is the first 404, which the client gets if no group has the job. It may be nil.
 	notFound *groupList
 }
@@ -35,54 +37,51 @@ var errNextGroup = &protocol.Failure{Status: http.StatusNotFound, Reason: "the g
 // asksAboutJob reports whether a request has no model and no body, and has an ID in its path. The
 // handshake of a realtime API counts too: its client may name the model only in a message, and a
 // server without that API refuses the handshake.
-func (c *checker) asksAboutJob() bool {
-	call := c.call
-	method := c.r.Method
-	path := call.Info.ServerPath
-	if call.Length != 0 || call.Info.ModelName != "" || call.Info.Stateless {
+func (r resolver) asksAboutJob(t *target) bool {
+	h := r.head
+	path := t.info.ServerPath
+	if h.hasBody || t.info.ModelName != "" || t.info.Stateless {
 		return false
 	}
-	if isUpgrade(c.r) {
-		return inference.Session(method, path)
+	if h.webSocket {
+		return inference.Session(h.method, path)
 	}
-	if method == http.MethodOptions || hintInPath(path) != "" {
+	if h.method == http.MethodOptions || hintInPath(path) != "" {
 		return false
 	}
-	return inference.Job(method, path) ||
-		c.own.all.MatchesByWildcard(method, path) ||
-		c.admission.allowed.MatchesByWildcard(method, path)
+	return inference.Job(h.method, path) ||
+		(h.claim.listed && r.own.all.MatchesByWildcard(h.method, path)) ||
+		r.admission.allowed.MatchesByWildcard(h.method, path)
 }
 
-// searchForJob starts or continues the search, if several groups could have the job.
-func (c *checker) searchForJob() *protocol.Failure {
-	call := c.call
-	if call.search == nil {
-		if len(call.byModel) < 2 || len(c.cfg.Groups) == 0 || !c.asksAboutJob() {
-			return nil
+// bySearch starts or continues the search, if several groups could have the job. All groups share the
+// gate's response store, so one of its IDs needs none.
+func (r resolver) bySearch(t target, search *jobSearch) target {
+	if search == nil {
+		if len(r.head.routes) < 2 || len(r.cfg.Groups) == 0 || !r.asksAboutJob(&t) {
+			return t
 		}
-		call.search = &jobSearch{config: c.shared, routes: c.searchOrder(), keyName: call.KeyName}
+		if id, _ := storePath(&t.info); strings.HasPrefix(id, responses.IDPrefix) && r.isForStore(r.head, &t) {
+			return t
+		}
+		search = &jobSearch{config: r.shared, routes: r.searchOrder(t.route), key: *r.key}
 	}
-	call.setRoute(call.search.routes[0], c.r)
-	call.byModel = nil // checkKeyGroups must not choose another group
-	return nil
+	t = r.targetOn(search.routes[0], r.head)
+	t.search = search
+	return t
 }
 
 // searchOrder returns the routes that a search takes. A read asks the groups without a primary
 // last, so that it waits for one only if no other has the job. A request that changes the job keeps
 // the order, because two groups may have the same ID.
-func (c *checker) searchOrder() []Route {
-	routes := c.call.choices()
-	policy := c.call.keyPolicy
-	forbidden := func(route Route) bool { return !policy.Allows(route.Group) }
-	if allowed := slices.DeleteFunc(slices.Clone(routes), forbidden); len(allowed) > 0 {
-		routes = allowed
-	}
-	if c.r.Method != http.MethodGet && c.r.Method != http.MethodHead {
+func (r resolver) searchOrder(first Route) []Route {
+	routes := r.head.choices(first, r.key.usable(r.head.routes))
+	if !r.head.reads() {
 		return routes
 	}
 	var serving, down []Route
 	for _, route := range routes {
-		if c.shared.Cluster.Primary(route.Group).Node != "" {
+		if r.shared.Cluster.Primary(route.Group).Node != "" {
 			serving = append(serving, route)
 		} else {
 			down = append(down, route)
@@ -141,26 +140,9 @@ func (s *jobSearch) screen(res *http.Response) error {
 
 // leaveGroup makes the request start over at the next group of its search.
 func (call *request) leaveGroup() {
-	call.search.routes = call.search.routes[1:]
-	call.rerouted = true
-	call.searchGoesOn = true
+	call.target.search.routes = call.target.search.routes[1:]
+	call.restart = atNextGroup
 	if call.Owner != nil {
 		call.Owner.End()
 	}
-}
-
-// routeLikeSearch lets an application gate choose the group of a request that may go to any: one
-// about a job, or one for askAnyGroup. It reports whether the request is such a one.
-func (c *checker) routeLikeSearch() bool {
-	call := c.call
-	if call.Role != exchange.App || (!c.asksAboutJob() && !call.suitsAnyGroup(c.r)) {
-		return false
-	}
-	for _, route := range call.choices() {
-		if route.Group == call.app.group {
-			call.setRoute(route, c.r)
-			return true
-		}
-	}
-	return false
 }

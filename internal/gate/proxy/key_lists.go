@@ -22,7 +22,7 @@ const repositoryIndex = "/v2/repository/index"
 func (call *request) hidesModels() bool {
 	path := call.Info.CleanPath
 	_, isList := listFormats[path]
-	return call.keyPolicy.Restricts() && (isList || path == ollamaLoaded || path == repositoryIndex)
+	return call.key.policy.Restricts() && (isList || path == ollamaLoaded || path == repositoryIndex)
 }
 
 // hideInResponse applies hideModels to a server's response.
@@ -50,8 +50,8 @@ func (g *Gate) hideModels(call *request, group string, list []byte) []byte {
 		return list
 	}
 	hidden := func(entry gjson.Result) bool {
-		return !g.keyMayRun(call, group, openAIList.nameOf(entry)) ||
-			!g.keyMayRun(call, group, ollamaList.nameOf(entry))
+		return !g.keyMayRun(call.key.policy, group, openAIList.nameOf(entry)) ||
+			!g.keyMayRun(call.key.policy, group, ollamaList.nameOf(entry))
 	}
 
 	if whole := gjson.ParseBytes(list); whole.IsArray() {

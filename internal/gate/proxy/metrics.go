@@ -215,7 +215,7 @@ func (call *request) endedByClient(outcome exchange.Outcome) bool {
 }
 
 // logAccess writes one line. The query is left out, because it may hold secrets.
-func logAccess(call *request, r *http.Request, outcome exchange.Outcome) {
+func logAccess(call *request, r *http.Request, outcome exchange.Outcome, keyName string) {
 	log := call.Log(outcome)
 	result := &call.Result
 
@@ -232,8 +232,8 @@ func logAccess(call *request, r *http.Request, outcome exchange.Outcome) {
 	if result.Restarted {
 		log = log.With("reasoning_restarted", true)
 	}
-	if name := call.keyName(); name != "" {
-		log = log.With("key_name", name)
+	if keyName != "" {
+		log = log.With("key_name", keyName)
 	}
 	if tokens := call.tokens; tokens.Input+tokens.Output > 0 {
 		log = log.With("model", call.Info.ModelName, "input_tokens", tokens.Input, "output_tokens", tokens.Output)

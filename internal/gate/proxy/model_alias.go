@@ -14,6 +14,7 @@ import (
 	"github.com/tidwall/gjson"
 
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/jsonscan"
 	"github.com/hastate/hastate/internal/gate/protocol"
 	"github.com/hastate/hastate/internal/gate/reqinfo"
@@ -24,26 +25,21 @@ import (
 // lookupPause is the time between two lookups for a request that waits for its group.
 const lookupPause = 50 * time.Millisecond
 
-// renameModel puts Route.ServedModel in place of the model that a request names, if that is an
-// alias.
-func (c *checker) renameModel() *protocol.Failure {
+// renameModel puts the name that the route's servers know in place of model, if that is an alias.
+// model is names.model.
+func (c *content) renameModel(model string) *protocol.Failure {
 	call := c.call
-	if call.GRPC {
+	if model == "" {
 		return nil
 	}
-	if call.Info.ModelName != "" || call.hasAppAlias() {
-		call.route.ServedModel = cmp.Or(c.serversOwnName(), call.route.ServedModel)
+	if call.Role == exchange.Relay {
+		call.Alias = call.head.app.alias // this gate restores it in place of the application gate
 	}
-	served := call.route.ServedModel
-	if served == "" {
-		return nil
+	served := call.target.route.ServedModel
+	if call.Info.ModelName != "" {
+		served = cmp.Or(c.serversOwnName(), served)
 	}
-
-	model, failure := c.findModel()
-	if failure != nil {
-		return failure
-	}
-	if model == "" || model == served {
+	if served == "" || model == served {
 		return nil
 	}
 	alias, failure := c.isAlias(model)
@@ -54,24 +50,22 @@ func (c *checker) renameModel() *protocol.Failure {
 	call.Alias = model
 	call.Info.ModelName = served
 	c.r.Header.Del("Accept-Encoding") // the response is rewritten
-
-	// If findModel has not read the body, the name is in the URL.
-	if call.Body == nil {
-		if query := c.r.URL.Query(); query.Has("model") {
-			query.Set("model", served)
-			c.r.URL.RawQuery = query.Encode()
-		}
-		return nil
+	if call.head.hasModelField() {
+		return c.renameInBody(served)
 	}
-	return c.renameInBody(served)
+	if query := c.r.URL.Query(); query.Has("model") {
+		query.Set("model", served)
+		c.r.URL.RawQuery = query.Encode()
+	}
+	return nil
 }
 
 // serversOwnName returns the name that the route's servers have in place of the route's, or "". A
 // fleet cannot give its name for a model to every kind of server. If such a server lists just one
 // model, for which there is no route, that is the one.
-func (c *checker) serversOwnName() string {
+func (c *content) serversOwnName() string {
 	call := c.call
-	assumed := cmp.Or(call.route.ServedModel, call.route.Model)
+	assumed := cmp.Or(call.target.route.ServedModel, call.target.route.Model)
 	isPublic := slices.ContainsFunc(c.cfg.Routes, func(route Route) bool { return route.Model == assumed })
 	// A server may load the ID of a repository on demand, without listing it.
 	isPlain := assumed != "" && !strings.ContainsAny(assumed, "*/")
@@ -84,7 +78,7 @@ func (c *checker) serversOwnName() string {
 	if last, _ := c.lookups.get(key); last.listed {
 		return ""
 	}
-	if listed, _ := c.serverLists(call.route, assumed); listed {
+	if listed, _ := c.serverLists(call, call.target.route, assumed); listed {
 		return ""
 	}
 	last, _ := c.lookups.get(key)
@@ -95,7 +89,7 @@ func (c *checker) serversOwnName() string {
 }
 
 // renameInBody replaces the model in the request's body.
-func (c *checker) renameInBody(served string) *protocol.Failure {
+func (c *content) renameInBody(served string) *protocol.Failure {
 	call := c.call
 	if failure := c.readBody(nil); failure != nil {
 		return failure
@@ -110,7 +104,7 @@ func (c *checker) renameInBody(served string) *protocol.Failure {
 		return nil
 	}
 
-	body = reqinfo.WithModel(c.r.Header.Get("Content-Type"), body, served)
+	body = reqinfo.WithModel(call.head.contentType, body, served)
 	if call.Info.ServerPath == ollamaShow {
 		body = reqinfo.WithString(body, "name", served)
 	}
@@ -119,13 +113,13 @@ func (c *checker) renameInBody(served string) *protocol.Failure {
 
 // isAlias reports whether a name is an alias on the request's route, which it is unless the route's
 // servers list it.
-func (c *checker) isAlias(model string) (bool, *protocol.Failure) {
+func (c *content) isAlias(model string) (bool, *protocol.Failure) {
 	call := c.call
 
 	// In two cases the name is replaced even if the servers list it, so that a client cannot reach
 	// another route's model: an application gate's alias has already selected this route, or the
 	// name belongs to a route for another host or path.
-	if call.hasAppAlias() || c.reservedElsewhere(call, call.Group, model) {
+	if call.head.app.aliasName() != "" || c.reservedElsewhere(&call.head, call.Group, model) {
 		return true, nil
 	}
 
@@ -134,7 +128,7 @@ func (c *checker) isAlias(model string) (bool, *protocol.Failure) {
 	// guesses.
 	waitingSince := call.Began
 	for {
-		listed, sure := c.serverLists(call.route, model)
+		listed, sure := c.serverLists(call, call.target.route, model)
 		if sure || call.Fallback != nil {
 			return !listed, nil
 		}
@@ -156,7 +150,7 @@ func (c *checker) isAlias(model string) (bool, *protocol.Failure) {
 
 	if primary := c.shared.Cluster.Primary(call.Group); primary.Node == "" {
 		waited := max(c.cfg.Limits.HoldTime, time.Since(call.Began).Truncate(time.Second))
-		return false, protocol.Unavailable("there is no " + c.call.ServerNoun() + "; " + primary.TimeoutReason(waited))
+		return false, protocol.Unavailable("there is no " + call.ServerNoun() + "; " + primary.TimeoutReason(waited))
 	}
 
 	// There is a primary, but it has sent no list for the whole hold time. Cache the name as not

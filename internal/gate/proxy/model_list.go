@@ -111,7 +111,7 @@ var corsHeaders = []string{"Access-Control-Allow-Origin", "Access-Control-Allow-
 func (g *Gate) describeAlias(call *request, out *http.Request) *http.Response {
 	listRequest := out.Clone(out.Context())
 	listRequest.URL = &url.URL{Path: "/v1/models"}
-	list := g.fetchList(call, call.route, listRequest)
+	list := g.fetchList(call, call.target.route, listRequest)
 	if list.refused() {
 		return list.response(out)
 	}
@@ -119,7 +119,7 @@ func (g *Gate) describeAlias(call *request, out *http.Request) *http.Response {
 	description := groupList{
 		status: http.StatusOK,
 		header: exchange.CopyHeaders(list.header, corsHeaders),
-		body:   openAIList.aliasEntry(call.Alias, call.route.ServedModel, list.body),
+		body:   openAIList.aliasEntry(call.Alias, call.Info.ModelName, list.body),
 	}
 	description.header.Set("Content-Type", "application/json")
 	return description.response(out)
@@ -132,9 +132,9 @@ func (g *Gate) listModels(call *request, out *http.Request, format listFormat) *
 		return refusal.response(out)
 	}
 
-	reserved := func(group, model string) bool { return g.reservedElsewhere(call, group, model) }
-	entries := format.routedEntries(call.byModel, lists)
-	entries = append(entries, format.unroutedEntries(call.byModel, lists, reserved)...)
+	reserved := func(group, model string) bool { return g.reservedElsewhere(&call.head, group, model) }
+	entries := format.routedEntries(call.target.routes, lists)
+	entries = append(entries, format.unroutedEntries(call.target.routes, lists, reserved)...)
 
 	merged := &groupList{
 		status: http.StatusOK,
@@ -218,10 +218,10 @@ func (f listFormat) unroutedEntries(
 // fetchLists asks all groups of the request's routes for their models at the same time, each along
 // its first route. It waits for a group that is down only if all are.
 func (g *Gate) fetchLists(call *request, out *http.Request) map[string]*groupList {
-	allDown := !slices.ContainsFunc(call.byModel, g.serves)
+	allDown := !slices.ContainsFunc(call.target.routes, g.serves)
 	lists := map[string]*groupList{}
 	var fetches sync.WaitGroup
-	for _, route := range call.byModel {
+	for _, route := range call.target.routes {
 		if lists[route.Group] != nil {
 			continue
 		}
@@ -263,7 +263,7 @@ func (g *Gate) fetchList(call *request, route Route, out *http.Request) groupLis
 	if err != nil {
 		return groupList{}
 	}
-	if call.keyPolicy.Restricts() {
+	if call.key.policy.Restricts() {
 		body = g.hideModels(call, route.Group, body)
 		res.Header.Del("Content-Length")
 	}

@@ -76,24 +76,24 @@ func (l *modelLookups) set(key lookupKey, result lookupResult) {
 
 // serverLists reports whether a server of a route's group lists a model. sure is false if no server
 // has told the gate its models yet, so that listed is only a guess.
-func (c *checker) serverLists(route Route, model string) (listed, sure bool) {
+func (g *Gate) serverLists(call *request, route Route, model string) (listed, sure bool) {
 	// A member hides from a key what it may not use, and that must not enter the cache.
-	if len(model) > maxModelBytes || !c.keyMayRun(c.call, route.Group, model) {
+	if len(model) > maxModelBytes || !g.keyMayRun(call.key.policy, route.Group, model) {
 		return false, true
 	}
 
 	// The reports of a pool come first: the primary may lack an adapter that was loaded elsewhere.
-	listedInPool, poolReported := c.poolLists(route.Group, model)
+	listedInPool, poolReported := g.poolLists(route.Group, model)
 	if listedInPool {
 		return true, true
 	}
 
 	// Use the cache if it is fresh, or if there is no primary to ask.
 	key := lookupKey{group: route.Group, model: model}
-	last, cached := c.lookups.get(key)
+	last, cached := g.lookups.get(key)
 	hasEarlierResult := cached || poolReported
 	fresh := time.Since(last.at) < lookupTTL
-	if fresh || c.shared.Cluster.Primary(route.Group).Node == "" {
+	if fresh || g.shared.Cluster.Primary(route.Group).Node == "" {
 		return last.listed, hasEarlierResult
 	}
 
@@ -102,7 +102,7 @@ func (c *checker) serverLists(route Route, model string) (listed, sure bool) {
 	if cached {
 		timeout = refreshTimeout
 	}
-	list := c.sharedList(route, timeout)
+	list := g.sharedList(call, route, timeout)
 	noResponse := list.status == 0 || list.status == http.StatusServiceUnavailable
 	switch {
 	case list.status == http.StatusOK:
@@ -114,14 +114,14 @@ func (c *checker) serverLists(route Route, model string) (listed, sure bool) {
 	case noResponse && !hasEarlierResult:
 		return false, false
 	}
-	c.lookups.set(key, last)
+	g.lookups.set(key, last)
 	return last.listed, true
 }
 
 // poolLists reports whether a server of a group's pool lists a model, and whether any has reported
 // its models.
-func (c *checker) poolLists(group, model string) (listed, reported bool) {
-	pool, _ := c.client.Pool(group)
+func (g *Gate) poolLists(group, model string) (listed, reported bool) {
+	pool, _ := g.client.Pool(group)
 	for _, server := range pool {
 		if server.Models == "" {
 			continue // it has not reported its models
@@ -136,17 +136,17 @@ func (c *checker) poolLists(group, model string) (listed, reported bool) {
 
 // sharedList fetches a group's /v1/models with the client's credentials. Concurrent requests with
 // the same credentials share the fetch.
-func (c *checker) sharedList(route Route, timeout time.Duration) groupList {
+func (g *Gate) sharedList(call *request, route Route, timeout time.Duration) groupList {
 	credentials := http.Header{}
 	for _, name := range keyHeaders {
-		if value := c.r.Header.Get(name); value != "" {
+		if value := call.content.r.Header.Get(name); value != "" {
 			credentials.Set(name, value)
 		}
 	}
 
 	key := fmt.Sprint(route.Group, credentials)
-	result, _, _ := c.lookups.fetches.Do(key, func() (any, error) {
-		return c.fetchModels(route, credentials, timeout), nil
+	result, _, _ := g.lookups.fetches.Do(key, func() (any, error) {
+		return g.fetchModels(call, route, credentials, timeout), nil
 	})
 	list, _ := result.(groupList)
 	return list
@@ -154,32 +154,32 @@ func (c *checker) sharedList(route Route, timeout time.Duration) groupList {
 
 // fetchModels sends GET /v1/models as if it came from the client. It goes on if the client leaves,
 // because other requests may wait for the result.
-func (c *checker) fetchModels(route Route, credentials http.Header, timeout time.Duration) groupList {
+func (g *Gate) fetchModels(call *request, route Route, credentials http.Header, timeout time.Duration) groupList {
 	const hasBody = false
-	call := c.call
-	lookup := &request{route: route, base: call.base, pathChanged: true, Exchange: &exchange.Exchange{
-		Config:      c.shared,
-		Role:        exchange.Client,
-		Began:       time.Now(),
-		Idempotent:  true,
-		RewriteHost: call.RewriteHost,
-		KeyName:     call.KeyName,
-		Info:        reqinfo.New(http.MethodGet, "/v1/models", hasBody),
-	}}
+	r := call.content.r
+	lookup := &request{Exchange: &exchange.Exchange{Config: g.shared}}
+	lookup.Role = exchange.Client
+	lookup.Began = time.Now()
+	lookup.RewriteHost = call.RewriteHost
+	lookup.KeyName = call.KeyName
+	lookup.head = head{host: call.head.host, address: address{base: call.head.base}}
+	lookup.aimAt(target{route: route, info: reqinfo.New(http.MethodGet, "/v1/models", hasBody)})
+	lookup.Info.Idempotent = true
+	lookup.rewriting.pathChanged = true
 
-	ctx := context.WithoutCancel(c.r.Context())
+	ctx := context.WithoutCancel(r.Context())
 	ctx = context.WithValue(ctx, requestKey{}, lookup)
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
 	// Give it the path and the headers of a forwarded request, without the client's query and
 	// trailers.
-	out := &http.Request{Method: http.MethodGet, URL: &url.URL{}, Host: c.r.Host, Header: credentials}
+	out := &http.Request{Method: http.MethodGet, URL: &url.URL{}, Host: r.Host, Header: credentials}
 	out = out.WithContext(ctx)
-	c.rewrite(&httputil.ProxyRequest{In: c.r.WithContext(ctx), Out: out})
+	g.rewrite(&httputil.ProxyRequest{In: r.WithContext(ctx), Out: out})
 	out.URL.RawQuery = ""
 	out.Trailer = nil
-	return c.fetchList(lookup, route, out)
+	return g.fetchList(lookup, route, out)
 }
 
 // listsModel reports whether a response to GET /v1/models has a name.

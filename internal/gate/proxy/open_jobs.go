@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/gate/inference"
-	"github.com/hastate/hastate/internal/gate/protocol"
 )
 
 // jobPatience is how long a job counts as open after the last request about it.
@@ -16,21 +15,19 @@ const jobPatience = 30 * time.Second
 
 // noteJob records a request that creates a job, such as POST /jobs, or asks about one, such as
 // GET /jobs/ID. A job runs without a request, so its client's polls are all that shows it.
-func (c *checker) noteJob() *protocol.Failure {
-	call := c.call
+func (g *Gate) noteJob(call *request) {
 	path := call.Info.ServerPath
-	if len(c.cfg.Instances) == 0 || call.Info.Stateless || call.Info.HealthCheck {
-		return nil
+	if len(g.cfg.Instances) == 0 || call.Info.Stateless || call.Info.HealthCheck {
+		return
 	}
-	if c.r.Method == http.MethodPost {
+	if call.head.method == http.MethodPost {
 		path = strings.TrimSuffix(path, "/") + "/id"
-	} else if c.r.Method != http.MethodGet {
-		return nil
+	} else if call.head.method != http.MethodGet {
+		return
 	}
-	if inference.Job(http.MethodGet, path) || c.own.all.MatchesByWildcard(http.MethodGet, path) {
-		c.lastJob.Store(call.Group, time.Now())
+	if inference.Job(http.MethodGet, path) || g.own.all.MatchesByWildcard(http.MethodGet, path) {
+		g.lastJob.Store(call.Group, time.Now())
 	}
-	return nil
 }
 
 // HasOpenJobs reports whether a client has recently created a job of a group through this gate, or

@@ -16,14 +16,14 @@ import (
 // key. For that, clients see only response IDs that the gate has signed for their key. The function
 // verifies the IDs in a request, replaces them with the server's, and sets the transport that signs
 // those in the response.
-func (c *checker) checkOwner() *protocol.Failure {
+func (c *content) checkOwner() *protocol.Failure {
 	call := c.call
-	pathID, isResponsesAPI := call.Info.ResponseID(c.r.Method)
-	if !isResponsesAPI || c.r.Method == http.MethodOptions {
+	pathID, isResponsesAPI := call.Info.ResponseID(call.head.method)
+	if !isResponsesAPI || call.head.method == http.MethodOptions {
 		return nil
 	}
 	// A request without a key has no owner, and the gate's own store checks owners itself.
-	if call.KeyName == "" || call.stored != nil {
+	if call.KeyName == "" || call.target.stored {
 		return nil
 	}
 	// There is nothing to protect if all keys have one name, or the servers store no responses.
@@ -31,7 +31,7 @@ func (c *checker) checkOwner() *protocol.Failure {
 	if onlyOneOwner || c.storesNothing() {
 		return c.unsign(pathID)
 	}
-	if isUpgrade(c.r) { // the gate cannot see the IDs in a WebSocket's messages
+	if call.head.webSocket { // the gate cannot see the IDs in a WebSocket's messages
 		return &protocol.Failure{
 			Status: http.StatusUpgradeRequired,
 			Reason: "with client keys, the Responses API is available only over HTTP, not WebSocket",
@@ -45,7 +45,7 @@ func (c *checker) checkOwner() *protocol.Failure {
 		if failure != nil {
 			return failure
 		}
-		call.setServerPath(c.r.Method, call.Info.WithResponseID(pathID, serverID))
+		c.setServerPath(call.Info.WithResponseID(pathID, serverID))
 
 	case call.Length != 0: // the request creates a response, which may follow a stored one
 		hasPrevious, failure := c.checkPrevious(signing)
@@ -57,12 +57,12 @@ func (c *checker) checkOwner() *protocol.Failure {
 			return nil // the response has no ID to sign
 		}
 	}
-	call.transport = signing
+	call.rewriting.transport = signing
 	return nil
 }
 
 // storesNothing reports whether the servers of the request's group are known to keep no responses.
-func (c *checker) storesNothing() bool {
+func (c *content) storesNothing() bool {
 	call := c.call
 	if local := c.server.Server(call.Group); local != nil && kinds.Of(local.Kind).StoresNothing {
 		return true
@@ -73,13 +73,13 @@ func (c *checker) storesNothing() bool {
 // unsign replaces signed IDs with the server's, and lets any other ID pass. It is for a gate that
 // no longer signs IDs, whose clients may still have signed ones. pathID is the ID in the request's
 // path, or "".
-func (c *checker) unsign(pathID string) *protocol.Failure {
+func (c *content) unsign(pathID string) *protocol.Failure {
 	call := c.call
 	signing := &signingTransport{gate: c.Gate, call: call}
 
 	// Replace a signed ID in the path.
 	if serverID, invalid := signing.verify(pathID); invalid == nil {
-		call.setServerPath(c.r.Method, call.Info.WithResponseID(pathID, serverID))
+		c.setServerPath(call.Info.WithResponseID(pathID, serverID))
 	}
 	if pathID != "" || call.Length == 0 {
 		return nil // only a request that creates a response has an ID in its body
@@ -98,7 +98,7 @@ func (c *checker) unsign(pathID string) *protocol.Failure {
 }
 
 // checkPrevious verifies the body's previous_response_id, and replaces it with the server's ID.
-func (c *checker) checkPrevious(signing *signingTransport) (hasPrevious bool, _ *protocol.Failure) {
+func (c *content) checkPrevious(signing *signingTransport) (hasPrevious bool, _ *protocol.Failure) {
 	call := c.call
 
 	// Read at least the start of a body that is too large for the buffer.
@@ -173,7 +173,7 @@ func (t *signingTransport) RoundTrip(out *http.Request) (*http.Response, error) 
 	signer := sync.OnceValue(t.signer)
 
 	// A stream is signed event by event.
-	t.call.rewriteIDs = stream.Rewriting(func(data []byte) []byte { return signer().Event(data, t.signsOwnID) })
+	t.call.rewriting.rewriteIDs = stream.Rewriting(func(data []byte) []byte { return signer().Event(data, t.signsOwnID) })
 	res, err := t.gate.RoundTrip(out)
 	if err != nil {
 		return res, err

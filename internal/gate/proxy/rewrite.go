@@ -17,9 +17,43 @@ import (
 	"github.com/hastate/hastate/internal/gate/clientside"
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/protocol"
+	"github.com/hastate/hastate/internal/gate/reqinfo"
 	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/gate/stream"
 )
+
+// rewriting is what changes in one request and its response, besides the body and the alias.
+type rewriting struct {
+	// pathChanged is set if the server gets Info.ServerPath in place of the client's path.
+	pathChanged bool
+	// transport wraps Gate.RoundTrip, to store or sign responses. It may be nil.
+	transport http.RoundTripper
+	// rewriteIDs is that transport's step for a streamed response. It may be nil.
+	rewriteIDs stream.Step
+	// hideUsage is set if the gate has asked for the usage, and the client has not.
+	hideUsage bool
+	// messages is the body of the response to a client's gRPC call, or nil.
+	messages *wholeMessages
+}
+
+// setServerPath sends a request to another spelling of its path than its client wrote.
+func (c *content) setServerPath(cleanPath string) {
+	call := c.call
+	model := call.Info.ModelName
+	call.Info = c.classify(call.target.route, &call.head, reqinfo.New(call.head.method, cleanPath, call.head.hasBody))
+	call.Info.ModelName = model
+	call.rewriting.pathChanged = true
+}
+
+// stripPrefixes turns the client's URL into the server's.
+func (call *request) stripPrefixes(u *url.URL) {
+	if base := call.head.base; base.inPath {
+		strip(u, base.prefix())
+	}
+	if route := call.target.route; route.StripPath {
+		strip(u, route.Path)
+	}
+}
 
 // rewrite makes the request from which each attempt starts.
 func (g *Gate) rewrite(proxied *httputil.ProxyRequest) {
@@ -34,7 +68,7 @@ func (g *Gate) rewrite(proxied *httputil.ProxyRequest) {
 	}
 	if g.shared.IsApp { // the member needs these to find the same route
 		out.Header.Set(protocol.HeaderOrigin, g.cfg.Node)
-		if prefix := call.routingPrefix(); prefix != "" {
+		if prefix := g.routingPrefix(&call.head, &call.target); prefix != "" {
 			out.Header.Set(protocol.HeaderPrefix, prefix)
 		}
 		if call.Alias != "" {
@@ -60,10 +94,10 @@ func (g *Gate) rewrite(proxied *httputil.ProxyRequest) {
 	// cannot parse.
 	out.URL.Opaque = ""
 	out.URL.RawQuery = in.URL.RawQuery
-	if call.keyless {
+	if call.grant.anonymous {
 		out.URL.RawQuery = "" // a server with one handler for all requests would take it as input
 	}
-	if call.pathChanged {
+	if call.rewriting.pathChanged {
 		out.URL.Path = call.Info.ServerPath
 		out.URL.RawPath = ""
 	} else {
@@ -79,7 +113,7 @@ func (g *Gate) rewrite(proxied *httputil.ProxyRequest) {
 // !call.FromGate().
 func (g *Gate) rewriteResponse(call *request, res *http.Response) {
 	// From here on, only a stream that can be resumed needs the request's body.
-	call.originalBody = nil
+	call.content.original = nil
 	call.selectSubprotocol(res)
 	call.restoreBase(res)
 	events := stream.New(call.Exchange, res, call.reply.writeNow)
@@ -99,8 +133,8 @@ func (g *Gate) rewriteResponse(call *request, res *http.Response) {
 			events.Steps = append(events.Steps, call.aliasStep())
 			events.RewriteLimit = g.cfg.Limits.KeptBody
 		}
-		if call.rewriteIDs != nil {
-			events.Steps = append(events.Steps, call.rewriteIDs)
+		if call.rewriting.rewriteIDs != nil {
+			events.Steps = append(events.Steps, call.rewriting.rewriteIDs)
 			events.RewriteLimit = g.cfg.Limits.KeptBody
 		}
 		if call.countsTokens() { // it joins and drops events, so add new steps above
@@ -108,7 +142,7 @@ func (g *Gate) rewriteResponse(call *request, res *http.Response) {
 		}
 	}
 	res.Body = events
-	if call.hideUsage {
+	if call.rewriting.hideUsage {
 		events.WholeEvents = true // usageStep can drop only an event that the client has no part of
 	}
 

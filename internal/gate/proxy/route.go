@@ -50,7 +50,7 @@ func (g *Gate) Groups() []string {
 // route finds the first route that matches a request. If the client has named a group, only that
 // group's routes match.
 //
-// If the request's model matters, byModel has the routes that routeByModel selects from, and the
+// If the request's model matters, byModel has the routes that resolve selects from, and the
 // first result is the route for a request that names no model.
 func (s *Settings) route(namedGroup, host, requestPath string) (_ Route, byModel []Route) {
 	if len(s.Routes) == 0 {
@@ -157,8 +157,23 @@ func fitsPath(prefix, requestPath string) bool {
 	return ok && (rest == "" || rest[0] == '/')
 }
 
-// strip takes a prefix off a path, if the path as it was written has it. The rest keeps its
-// encoding.
+// serverPath returns what the route's servers get of a path.
+func (r Route) serverPath(requestPath string) string {
+	if r.StripPath {
+		return withoutPrefix(requestPath, r.Path)
+	}
+	return requestPath
+}
+
+// withoutPrefix takes whole segments off a path, if it has them as it was written.
+func withoutPrefix(requestPath, prefix string) string {
+	if !fitsPath(prefix, requestPath) {
+		return requestPath
+	}
+	return cmp.Or(strings.TrimPrefix(requestPath, strings.TrimSuffix(prefix, "/")), "/")
+}
+
+// strip is withoutPrefix for a URL. The rest keeps its encoding.
 func strip(u *url.URL, prefix string) {
 	prefix = strings.TrimSuffix(prefix, "/")
 	if !fitsPath(prefix, u.Path) {
@@ -174,6 +189,6 @@ func strip(u *url.URL, prefix string) {
 			raw = raw[1:]
 		}
 	}
-	u.Path = cmp.Or(u.Path[len(prefix):], "/")
+	u.Path = withoutPrefix(u.Path, prefix)
 	u.RawPath = "/" + raw
 }

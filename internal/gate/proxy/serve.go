@@ -18,8 +18,8 @@ import (
 // ServeHTTP implements http.Handler. Unless it calls an endpoint or is shed, a request passes these
 // stages:
 //
-//  1. open gives it a role and a route.
-//  2. The checks of that role classify the request, and may refuse it.
+//  1. open gives it a role, and parses its head.
+//  2. decide finds its target, and may refuse it.
 //  3. proxyRequest runs the reverse proxy, whose RoundTrip passes it to one of the halves.
 //  4. done records the result and releases its resources.
 func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -40,10 +40,10 @@ func (g *Gate) serve(w http.ResponseWriter, original *http.Request, from handove
 		g.shed(w, original, roleOf(original, app))
 		return nil
 	}
-	originalQuery := original.URL.RawQuery // the checks may change it
+	originalQuery := original.URL.RawQuery // a key or an alias may be taken out of it
 
 	call, r := g.open(w, original, app)
-	call.takeOver(from)
+	search := call.takeOver(from)
 	g.shared.Pacer.Admit(g.requests.Load())
 
 	// The reverse proxy panics to cut a response, which leaves complete unset.
@@ -54,18 +54,22 @@ func (g *Gate) serve(w http.ResponseWriter, original *http.Request, from handove
 		g.done(call, r, complete, clientWaiting)
 	}()
 
-	// Run the checks, and forward the request if it passes.
-	check := &checker{Gate: g, call: call, r: r, leaveAddress: func() {}}
-	defer func() { check.leaveAddress() }() // checkAddress replaces the function
-	if failure := check.run(); failure != nil {
-		g.fail(call.reply, r, failure)
+	// Forward the request if it passes.
+	leaveAddress, failure := g.enterAddress(r)
+	defer leaveAddress()
+	failure = cmp.Or(g.screen(call, r), failure)
+	if failure == nil {
+		failure = g.decide(call, r, search)
+	}
+	if failure != nil {
+		g.fail(call.reply, r, g.refusal(r.Context(), call, failure))
 	} else {
 		g.proxyRequest(call, r)
 	}
 	call.reply.reportLateError(call.Info.Dialect)
 	complete = true
 
-	if call.rerouted {
+	if call.restart != notAtAll {
 		return call.handOver(original, originalQuery, from)
 	}
 	return nil
@@ -81,6 +85,7 @@ func (g *Gate) open(w http.ResponseWriter, r *http.Request, app *appRequest) (*r
 	r = r.WithContext(ctx)
 
 	call.reply = newReply(w, r, g)
+	call.content = content{Gate: g, call: call, r: r}
 	if r.ProtoMajor == 1 {
 		// Clear the deadline that finishHTTP1 has set for the connection's previous request.
 		_ = call.reply.control.SetWriteDeadline(time.Time{})
@@ -103,7 +108,7 @@ func (g *Gate) proxyRequest(call *request, r *http.Request) {
 		call.BeginSample(g.cfg.Traffic.Server(call.Group), r)
 	}
 
-	// Prepare the upload. If a check has begun to read it, it has its timeout already.
+	// Prepare the upload. If a step has begun to read it, it has its timeout already.
 	if r.ContentLength != 0 && r.Body != nil {
 		if call.Body == nil {
 			r.Body = newUpload(r, call)
@@ -118,13 +123,13 @@ func (g *Gate) proxyRequest(call *request, r *http.Request) {
 
 	// A request with a transport of its own gets a copy of the proxy.
 	proxy := g.proxy
-	if call.transport != nil {
+	if call.rewriting.transport != nil {
 		own := *g.proxy
-		own.Transport = call.transport
+		own.Transport = call.rewriting.transport
 		proxy = &own
 	}
-	if call.search != nil {
-		proxy = call.search.screening(*proxy)
+	if call.target.search != nil {
+		proxy = call.target.search.screening(*proxy)
 	}
 	proxy.ServeHTTP(call.reply, r)
 }
@@ -138,7 +143,7 @@ func (g *Gate) RoundTrip(out *http.Request) (*http.Response, error) {
 
 	// The gate itself lists the models of several routes, and describes an alias.
 	if out.Method == http.MethodGet {
-		if format, isList := listFormats[out.URL.Path]; isList && call.byModel != nil {
+		if format, isList := listFormats[out.URL.Path]; isList && call.target.routes != nil {
 			return g.listModels(call, out, format), nil
 		}
 		if call.Alias != "" && strings.HasPrefix(call.Info.ServerPath, modelPath) {
@@ -146,13 +151,13 @@ func (g *Gate) RoundTrip(out *http.Request) (*http.Response, error) {
 		}
 	}
 
-	if call.Role == exchange.Client && len(call.byModel) > 1 && call.suitsAnyGroup(out) {
+	if call.Role == exchange.Client && len(call.target.routes) > 1 && suitsAnyGroup(&call.head, &call.target) {
 		if res := g.askAnyGroup(call, out); res != nil {
 			return res, nil
 		}
 	}
 
-	// If no check has read the body, buffer it while it is sent, for another attempt. A small body,
+	// If no step has read the body, buffer it while it is sent, for another attempt. A small body,
 	// or the start of one of unknown length, is kept even if the gate's buffer is full.
 	if out.Body != nil && call.Body == nil {
 		call.Body = &buffer.Body{
@@ -202,14 +207,15 @@ func (g *Gate) done(call *request, r *http.Request, complete, clientWaiting bool
 	}
 
 	// A rerouted request has no attempt left, and the next gate finishes and records it.
-	if call.rerouted {
+	if call.restart != notAtAll {
 		call.release(header)
 		return
 	}
 
+	key := call.key
 	if !call.FromGate() {
-		g.finishKeyName(r.Context(), call)
-		call.classify(&outcome)
+		key = g.finalKey(r.Context(), call)
+		call.classify(&outcome, &key)
 	}
 
 	// Tell the half that has forwarded the request, its Owner, how it ended. A request without one
@@ -234,7 +240,7 @@ func (g *Gate) done(call *request, r *http.Request, complete, clientWaiting bool
 	g.countTraffic(call, outcome)
 	call.Spans.End(&call.Result, outcome)
 	if g.cfg.AccessLog {
-		logAccess(call, r, outcome)
+		logAccess(call, r, outcome, cmp.Or(call.KeyName, key.name))
 	}
 }
 
@@ -249,7 +255,7 @@ func (call *request) release(response http.Header) {
 	// The same goes for each group of a search but the last, and for a request that a member has
 	// refused, for example because its key was removed.
 	notStarted := call.Role == exchange.App && response.Get(protocol.HeaderOutcome) == protocol.OutcomeNotStarted
-	refund := (notStarted || call.searchGoesOn || call.Result.RefusedByMember) && !call.Info.Unrated
+	refund := (notStarted || call.restart == atNextGroup || call.Result.RefusedByMember) && !call.Info.Unrated
 	for _, client := range [...]*clientlimit.Client{call.Client, call.keyClient} {
 		if client == nil {
 			continue

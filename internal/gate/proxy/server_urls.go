@@ -15,16 +15,16 @@ const forwardedPrefix = "X-Forwarded-Prefix"
 
 // clientPrefix returns the base URL in the path of this gate's own client, percent-encoded, or "".
 func (call *request) clientPrefix() string {
-	if !call.baseInPath || call.app != nil { // an application gate's client may have used a header
+	if !call.head.base.inPath || call.head.app != nil { // an application gate's client may have used a header
 		return ""
 	}
-	return (&url.URL{Path: call.base}).EscapedPath()
+	return (&url.URL{Path: call.head.base.prefix()}).EscapedPath()
 }
 
 // describeURL completes the headers that tell a server which URL its client has used.
 func (call *request) describeURL(in, out http.Header) {
 	// An application gate has described its client's connection, and this gate only its own.
-	if call.app != nil {
+	if call.head.app != nil {
 		for _, name := range [...]string{"X-Forwarded-Proto", "X-Forwarded-Host", forwardedPrefix} {
 			if values := in[name]; values != nil {
 				out[name] = values

@@ -17,11 +17,11 @@ const unaryTimeout = 250 * time.Millisecond
 
 // detectSession recognizes a WebSocket or a gRPC stream that has all of its state in its
 // connection. Any server may take it, but it never runs twice.
-func (c *checker) detectSession() *protocol.Failure {
+func (c *content) detectSession() {
 	call := c.call
 	info := &call.Info
-	if !call.GRPC && !isUpgrade(c.r) {
-		return nil
+	if !call.GRPC && !call.head.webSocket {
+		return
 	}
 
 	switch {
@@ -32,18 +32,17 @@ func (c *checker) detectSession() *protocol.Failure {
 			info.SetSession()
 			info.NeedsEngine = false // a client's pause would look like a hang
 		}
-	case call.runsOnce || call.Balance == "" || !inference.Session(c.r.Method, info.ServerPath):
+	case info.RunsOnce || call.Balance == "" || !inference.Session(call.head.method, info.ServerPath):
 		// It goes to the primary.
 	case call.GRPC && bytes.Contains(c.messageStart(), []byte("sequence_id")):
 		// A Triton sequence may go on in other calls, which go to the primary.
 	default:
 		info.SetSession()
 	}
-	return nil
 }
 
 // isUnary buffers the first message of a gRPC call, and reports whether the request may end there.
-func (c *checker) isUnary() bool {
+func (c *content) isUnary() bool {
 	call := c.call
 	c.openBody()
 	body := call.Body

@@ -39,7 +39,7 @@ func (g *Gate) shed(w http.ResponseWriter, r *http.Request, role exchange.Role) 
 		failure.Write(w)
 		return
 	}
-	call := &request{Exchange: &exchange.Exchange{GRPC: isGRPC(r)}}
+	call := unrouted(r)
 	call.setFailureHeaders(w.Header(), failure)
 	allowOrigin(w.Header(), r)
 	writeFailure(w, r, call, failure)

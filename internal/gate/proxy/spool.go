@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"slices"
 
 	"github.com/hastate/hastate/internal/gate/buffer"
 	"github.com/hastate/hastate/internal/gate/exchange"
@@ -14,7 +13,7 @@ import (
 	"github.com/hastate/hastate/internal/gate/reqinfo"
 )
 
-// This file has what the checks do with a body that does not fit in memory. The client's gate keeps
+// This file has what the gate does with a body that does not fit in memory. The client's gate keeps
 // it in the spool while it sends it, and the server's gate only passes it on.
 
 // sniffBytes is how much of a body the gate reads to tell JSON from other content.
@@ -29,7 +28,7 @@ func (call *request) frugal() bool {
 
 // spoolWhile moves the body to the spool, and reads on while needsMore returns true. It stops early
 // if the spool has no room. If the spool cannot take the body at all, it reads what fits in memory.
-func (c *checker) spoolWhile(needsMore func() bool) *protocol.Failure {
+func (c *content) spoolWhile(needsMore func() bool) *protocol.Failure {
 	body := c.call.Body
 	limits := buffer.SpoolLimits{Body: c.cfg.Limits.SpoolBody, Total: c.cfg.Limits.SpoolBytes}
 	if err := body.StartSpool(c.spool, limits); err == nil {
@@ -41,7 +40,7 @@ func (c *checker) spoolWhile(needsMore func() bool) *protocol.Failure {
 
 // keepUpload spools a body that is not in memory, if that lets its request be balanced and
 // repeated. Without room in the spool, the request stays pinned to the primary.
-func (c *checker) keepUpload() *protocol.Failure {
+func (c *content) keepUpload() *protocol.Failure {
 	call := c.call
 	if call.FromGate() || !call.mayMove() || !c.isPlainUpload() {
 		return nil
@@ -69,13 +68,13 @@ func (c *checker) keepUpload() *protocol.Failure {
 
 // isPlainUpload reports whether the gate can place a request by what it sees of the body in
 // passing.
-func (c *checker) isPlainUpload() bool {
+func (c *content) isPlainUpload() bool {
 	return c.call.Info.Opaque() && !c.call.GRPC && c.unreadable == nil && reqinfo.Encoding(c.r.Header) == ""
 }
 
 // acceptUpload lets an application gate send a body that is not in memory to a server without the
 // lease. That gate is not trusted, so the upload is aborted if it turns out to be pinned.
-func (c *checker) acceptUpload() {
+func (c *content) acceptUpload() {
 	call := c.call
 	leased := c.r.Header.Get(protocol.HeaderEpoch) != ""
 	if call.Role != exchange.App || leased || !call.Info.Repeatable || !c.isPlainUpload() {
@@ -87,7 +86,7 @@ func (c *checker) acceptUpload() {
 
 // putModelFirst makes an application gate send a spooled form with its model before its files. The
 // member checks the model too, and would otherwise have to spool the form again.
-func (c *checker) putModelFirst() {
+func (c *content) putModelFirst() {
 	call := c.call
 	if !call.Config.IsApp || !call.Body.Spooled() || call.Info.ModelName == "" {
 		return
@@ -97,7 +96,7 @@ func (c *checker) putModelFirst() {
 		return
 	}
 	if call.Body.Edited() {
-		model = call.route.ServedModel // these edits replace those for the alias
+		model = call.Info.ModelName // these edits replace those for the alias
 	}
 	if edits := c.fields.ModelFirstEdits(model); edits != nil {
 		call.editBody(edits)
@@ -108,18 +107,17 @@ func (c *checker) putModelFirst() {
 func (call *request) editBody(edits []buffer.Edit) {
 	call.Body.SetEdits(edits)
 	call.Length = call.Body.SentLength()
-	call.bodyReplaced = true
+	call.content.replaced = true
 }
 
 // modelOutOfReach refuses a request whose model comes after more than the gate can store. The
 // message names a group only if the model could not have selected another one.
-func (c *checker) modelOutOfReach() *protocol.Failure {
+func (c *content) modelOutOfReach() *protocol.Failure {
 	call := c.call
 	const advice = `send the field "model" before the large ones`
 
 	subject := "the request"
-	otherGroup := func(route Route) bool { return route.Group != call.Group }
-	if !slices.ContainsFunc(call.byModel, otherGroup) {
+	if !call.head.hasChoice() {
 		subject = fmt.Sprintf("the request for group %q", call.Group)
 	}
 

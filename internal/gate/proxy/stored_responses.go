@@ -53,25 +53,33 @@ type storedCall struct {
 	owner responses.Owner
 }
 
-// storedCall returns nil unless the request is for the response store.
-func (c *checker) storedCall() *storedCall {
-	call := c.call
-	rest, atStorePath := strings.CutPrefix(strings.TrimPrefix(call.Info.CleanPath, "/v1"), "/responses")
-	if !atStorePath || call.FromGate() {
-		return nil
-	}
-	// An application gate uses the members' store.
-	hasStore := c.responses != nil || (c.cfg.app != nil && c.cfg.StoresResponses())
-	if !hasStore {
-		return nil
-	}
-
+// storePath reports whether a request has a path of the response store, and returns the ID in it.
+func storePath(info *reqinfo.Info) (id string, atStore bool) {
+	rest, atStore := strings.CutPrefix(strings.TrimPrefix(info.CleanPath, "/v1"), "/responses")
 	id, hasID := strings.CutPrefix(rest, "/")
-	creates := rest == "" && c.createsStored()
-	accesses := hasID && c.accessesStored(id)
-	if !creates && !accesses {
-		return nil
+	return id, atStore && (hasID || rest == "")
+}
+
+// isForStore reports whether a request creates, reads or deletes a response in the gate's store. An
+// application gate uses the members' store.
+func (g *Gate) isForStore(h *head, t *target) bool {
+	id, atStore := storePath(&t.info)
+	switch {
+	case !atStore || h.app.choosesServer() || !g.cfg.StoresResponses():
+		return false
+	case id != "":
+		// Such a request names no model, so it may get another route than the one that stored the ID.
+		accesses := h.method == http.MethodGet || h.method == http.MethodDelete
+		return accesses && (t.route.StoreResponses || strings.HasPrefix(id, responses.IDPrefix))
+	case h.app != nil: // an application gate sends Begin and Commit as separate requests
+		return t.support && h.app.relay != protocol.RelayRequest
 	}
+	return h.method == http.MethodPost && t.route.StoreResponses
+}
+
+// useStore has the store serve the request in place of the usual transport, under the cleaned path.
+func (c *content) useStore() {
+	call := c.call
 
 	// The owner is the name of a key that the gate has verified and removed, or else the client's
 	// first credential.
@@ -81,27 +89,9 @@ func (c *checker) storedCall() *storedCall {
 			owner.Credential = keyIn(c.r.Header.Get(name))
 		}
 	}
-	return &storedCall{gate: c.Gate, call: call, id: id, owner: owner}
-}
-
-// createsStored reports whether a request for /responses creates a response in the gate's store.
-func (c *checker) createsStored() bool {
-	call := c.call
-	if call.app != nil { // an application gate sends Begin and Commit as separate requests
-		return call.app.support && call.app.relay != protocol.RelayRequest
-	}
-	return c.r.Method == http.MethodPost && call.route.StoreResponses
-}
-
-// accessesStored reports whether a request for /responses/ID reads or deletes a response in the
-// gate's store.
-func (c *checker) accessesStored(id string) bool {
-	call := c.call
-	if c.r.Method != http.MethodGet && c.r.Method != http.MethodDelete {
-		return false
-	}
-	// Such a request names no model, so it may get another route than the one that stored the ID.
-	return call.route.StoreResponses || strings.HasPrefix(id, responses.IDPrefix)
+	id, _ := storePath(&call.Info)
+	c.setServerPath(call.Info.CleanPath)
+	call.rewriting.transport = &storedCall{gate: c.Gate, call: call, id: id, owner: owner}
 }
 
 // caller describes the request to the store.
@@ -131,7 +121,7 @@ func (s *storedCall) reserve(size int) error {
 func (s *storedCall) RoundTrip(out *http.Request) (*http.Response, error) {
 	// Only a client's request to create a response runs a model. An application gate sends the
 	// model's request by itself, and asks this gate only for the steps of the store.
-	if s.id == "" && s.call.app == nil {
+	if s.id == "" && s.call.head.app == nil {
 		return s.create(out)
 	}
 
@@ -146,7 +136,7 @@ func (s *storedCall) RoundTrip(out *http.Request) (*http.Response, error) {
 	defer cancel()
 	document, err := s.askStore(ctx, out)
 	if err != nil {
-		return nil, storeFailure(err, beforeModel)
+		return nil, s.failure(err, beforeModel)
 	}
 
 	// Release the memory that the store has reserved, and count only the document.
@@ -166,7 +156,7 @@ func (s *storedCall) askStore(ctx context.Context, out *http.Request) ([]byte, e
 		return askMember(ctx, protocol.RelayRequest, nil)
 	case s.id == "": // an application gate begins or commits a response
 		body, _ := call.Body.Whole(call.Length) // inspect has required all of it
-		return store.Serve(ctx, s.caller(), call.app.relay, body)
+		return store.Serve(ctx, s.caller(), call.head.app.relay, body)
 	case out.Method == http.MethodDelete:
 		return store.Delete(ctx, s.caller(), s.id)
 	default:
@@ -187,7 +177,7 @@ func (s *storedCall) create(out *http.Request) (*http.Response, error) {
 	}
 
 	// A stream is stored as its events pass.
-	s.call.rewriteIDs = s.storeStep(out, turn)
+	s.call.rewriting.rewriteIDs = s.storeStep(out, turn)
 	res, err := s.gate.RoundTrip(out)
 	if err != nil || res.StatusCode != http.StatusOK || isEventStream(res.Header) {
 		return res, err
@@ -202,7 +192,7 @@ func (s *storedCall) create(out *http.Request) (*http.Response, error) {
 	defer cancel()
 	document, err = turn.Finish(ctx, document)
 	if err != nil {
-		return nil, storeFailure(err, afterModel)
+		return nil, s.failure(err, afterModel)
 	}
 	return withBody(res, document), nil
 }
@@ -221,7 +211,7 @@ func (s *storedCall) addHistory(out *http.Request) (*responses.Turn, error) {
 	}
 	turn, expanded, err := begin(ctx, s.caller(), body)
 	if err != nil {
-		return nil, storeFailure(err, beforeModel)
+		return nil, s.failure(err, beforeModel)
 	}
 
 	// Replace the body. Release the memory that the store has reserved, and count only the turn.
@@ -252,7 +242,7 @@ func (s *storedCall) storeStep(out *http.Request, turn *responses.Turn) stream.S
 
 		data, err := turn.Event(ctx, event.Data())
 		if err != nil {
-			err = storeFailure(err, afterModel)
+			err = s.failure(err, afterModel)
 			event.Raw = dialect.Responses.ErrorEvent("the response was not stored: "+err.Error(), event.Data())
 			return err
 		}
@@ -298,9 +288,9 @@ const (
 	afterModel
 )
 
-// storeFailure turns an error of the store into the failure that the client gets. A failure or a
-// cancellation passes unchanged, and any error that it does not know is taken for a lost quorum.
-func storeFailure(err error, phase storePhase) error {
+// failure turns an error of the store into the failure that the client gets. A failure or a
+// cancellation passes unchanged.
+func (s *storedCall) failure(err error, phase storePhase) error {
 	if refusal, ok := errors.AsType[*responses.Error](err); ok {
 		return &protocol.Failure{Status: refusal.Status, Reason: refusal.Message}
 	}
@@ -313,10 +303,14 @@ func storeFailure(err error, phase storePhase) error {
 			Reason: "the response store failed: " + err.Error(),
 		}
 	}
+	reason := "the response store is unavailable: " + err.Error()
+	if !s.gate.shared.Cluster.Quorum() {
+		reason = "the response store is unavailable, because this node cannot reach a quorum"
+	}
 	return &protocol.Failure{
 		Status:  http.StatusServiceUnavailable,
 		Started: phase == afterModel || errors.Is(err, hastate.ErrOutcomeUnknown),
 		Cause:   err,
-		Reason:  "the response store is unavailable, because this node cannot reach a quorum",
+		Reason:  reason,
 	}
 }

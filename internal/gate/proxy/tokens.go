@@ -15,7 +15,6 @@ import (
 	"github.com/hastate/hastate/internal/gate/buffer"
 	"github.com/hastate/hastate/internal/gate/dialect"
 	"github.com/hastate/hastate/internal/gate/exchange"
-	"github.com/hastate/hastate/internal/gate/protocol"
 	"github.com/hastate/hastate/internal/gate/stream"
 )
 
@@ -27,26 +26,25 @@ const maxModelLabels = 64
 
 // askForUsage makes a streamed request ask for token counts, if its server reports them only on
 // request. usageStep then hides them from the client, which has not asked.
-func (c *checker) askForUsage() *protocol.Failure {
+func (c *content) askForUsage() {
 	call := c.call
 	isCompletion := call.Info.Dialect == dialect.Chat || call.Info.Dialect == dialect.Completions
-	if !call.Info.Streams || !isCompletion || !c.shared.Cluster.Kind(call.Group).UsageOnRequest {
-		return nil
+	if call.Trusted() || !call.Info.Streams || !isCompletion || !c.shared.Cluster.Kind(call.Group).UsageOnRequest {
+		return
 	}
 
 	body, _ := call.Body.Whole(call.Length) // Streams is set only for a whole body
 	changed := c.fields.WithUsage(body)
 	if changed == nil || int64(len(changed)) > c.cfg.Limits.KeptBody {
-		return nil // there is nothing to change, or the result would be too long to keep
+		return // there is nothing to change, or the result would be too long to keep
 	}
 	isChat := call.Info.Dialect == dialect.Chat
-	if call.app != nil && bytes.Equal(body, dialect.UsageProbeRequest(call.Info.ModelName, isChat)) {
-		return nil // that gate wants to see what the server does without the option
+	if call.head.app != nil && bytes.Equal(body, dialect.UsageProbeRequest(call.Info.ModelName, isChat)) {
+		return // that gate wants to see what the server does without the option
 	}
 	call.replaceBody(buffer.Whole(changed, &c.shared.Kept))
-	call.hideUsage = true
+	call.rewriting.hideUsage = true
 	c.r.Header.Del("Accept-Encoding") // the response is rewritten
-	return nil
 }
 
 // countsTokens reports whether this gate counts the tokens of the request's response.
@@ -72,8 +70,8 @@ func (g *Gate) usageStep(call *request, res *http.Response) stream.Step {
 	var heldFinish []byte
 	// sentUnasked reports whether the server would send the usage chunk in any case.
 	var sentUnasked func() bool
-	isVLLM := call.hideUsage && g.shared.Cluster.Kind(call.Group).Name == "vllm"
-	if call.hideUsage {
+	isVLLM := call.rewriting.hideUsage && g.shared.Cluster.Kind(call.Group).Name == "vllm"
+	if call.rewriting.hideUsage {
 		sentUnasked = g.client.ProbeUsage(call.Exchange, res.Request)
 	}
 
@@ -81,7 +79,7 @@ func (g *Gate) usageStep(call *request, res *http.Response) stream.Step {
 		// A vLLM that forces the usage has it in every chunk, which shows that without the probe.
 		countsInEveryChunk := isVLLM && call.tokens.Input > 0
 		isUsage := call.tokens.Event(event.Data())
-		if !call.hideUsage || event.Sent > 0 { // an event that the client has a part of must stay
+		if !call.rewriting.hideUsage || event.Sent > 0 { // an event that the client has a part of must stay
 			return nil
 		}
 

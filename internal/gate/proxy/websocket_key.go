@@ -26,27 +26,27 @@ func browserKey(header http.Header) (key string, others []string) {
 	return key, others
 }
 
-// removeBrowserKey removes the API key from a WebSocket's subprotocols.
-func (call *request) removeBrowserKey(header http.Header) {
+// removeBrowserKey removes the API key from a WebSocket's subprotocols. It returns
+// clientKey.subprotocol.
+func removeBrowserKey(header http.Header) string {
 	key, others := browserKey(header)
 	if key == "" {
-		return
+		return ""
 	}
 
 	if len(others) == 0 {
-		call.subprotocol = keySubprotocol + key
 		header.Del(subprotocolHeader)
-		return
+		return keySubprotocol + key
 	}
-	call.subprotocol = others[0]
 	header.Set(subprotocolHeader, strings.Join(others, ", "))
+	return others[0]
 }
 
 // selectSubprotocol completes the handshake of a server that ignores subprotocols. A browser that
 // has offered some closes the connection unless one is selected.
 func (call *request) selectSubprotocol(res *http.Response) {
 	upgraded := res.StatusCode == http.StatusSwitchingProtocols
-	if upgraded && call.subprotocol != "" && res.Header.Get(subprotocolHeader) == "" {
-		res.Header.Set(subprotocolHeader, call.subprotocol)
+	if upgraded && call.key.subprotocol != "" && res.Header.Get(subprotocolHeader) == "" {
+		res.Header.Set(subprotocolHeader, call.key.subprotocol)
 	}
 }

@@ -33,6 +33,11 @@ type Info struct {
 	Pinned bool
 	// DeclaredStateless is set if the operator has listed the path as stateless.
 	DeclaredStateless bool
+	// RunsOnce is set if the operator has listed it otherwise, or has left it out for a server of
+	// their own.
+	RunsOnce bool
+	// Idempotent is set if HTTP allows the request to run twice.
+	Idempotent bool
 	// Session is set for a WebSocket or gRPC stream that any server of a pool may take.
 	Session bool
 	// Streams is set if the request asks for a streamed response.

@@ -20,6 +20,7 @@ func (i *Info) SetStateless() {
 
 // SetOnce makes the request go to the primary, and run only once.
 func (i *Info) SetOnce() {
+	i.RunsOnce = true
 	i.Stateless = false
 	i.Repeatable = false
 	i.MakesImage = false

@@ -244,9 +244,10 @@ func (v *View) Inference(group string) bool {
 }
 
 // Kind returns what is known about the servers of a group.
-func (v *View) Kind(group string) kinds.Kind { return kinds.Of(v.kindName(group)) }
+func (v *View) Kind(group string) kinds.Kind { return kinds.Of(v.KindName(group)) }
 
-func (v *View) kindName(group string) string {
+// KindName returns the preset that all servers of a group share, or "".
+func (v *View) KindName(group string) string {
 	if t := v.table.Load(); t != nil {
 		return t.Groups[group].Kind
 	}
@@ -299,7 +300,7 @@ func (v *View) Table(groups []string, peers map[string]Peer, self, alias string)
 			Members:    renameAll(v.Members(group)),
 			Models:     models,
 			Inference:  v.Inference(group),
-			Kind:       v.kindName(group),
+			Kind:       v.KindName(group),
 			Weights:    v.Weights(group).Renamed(rename),
 		}
 	}

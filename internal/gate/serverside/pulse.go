@@ -152,7 +152,7 @@ func (s *Server) canYield(running []*exchange.Attempt, now time.Time) bool {
 		if attempt.Kind() != attempts.Leased || attempt.Request.Info.SkipsEngine {
 			continue
 		}
-		survives := attempt.Request.MayDetach || movesWithLease(attempt)
+		survives := attempt.Request.MayDetach() || movesWithLease(attempt)
 		if attempt == large || !survives {
 			return false
 		}

@@ -176,7 +176,7 @@ func TestStreamError_AfterForwardedPart(t *testing.T) {
 // A drain timeout at the primary's gate is reported once, in every format.
 func TestStreamError_DrainThroughPeer(t *testing.T) {
 	for _, c := range apiStreams {
-		drained := &exchange.Exchange{Role: exchange.Member, Owner: owner{cause: exchange.ErrDrained}}
+		drained := &exchange.Exchange{Facts: exchange.Facts{Role: exchange.Member}, Owner: owner{cause: exchange.ErrDrained}}
 		between, err := relay(drained, c.format, c.event, io.ErrClosedPipe)
 		got, err := relay(forClient(), c.format, between, err)
 		if err == nil ||
@@ -223,7 +223,9 @@ type owner struct {
 
 func (o owner) Cause() error { return o.cause }
 
-func forClient() *exchange.Exchange { return &exchange.Exchange{Role: exchange.Client, Owner: owner{}} }
+func forClient() *exchange.Exchange {
+	return &exchange.Exchange{Facts: exchange.Facts{Role: exchange.Client}, Owner: owner{}}
+}
 
 // The stream passes the server's gate, and then the client's.
 func TestStreamError_Formats(t *testing.T) {
@@ -231,9 +233,8 @@ func TestStreamError_Formats(t *testing.T) {
 		got, err := c.event+c.event[:len(c.event)-3], io.ErrUnexpectedEOF
 		for _, role := range []exchange.Role{exchange.Member, exchange.Client} {
 			x := &exchange.Exchange{
-				Role:  role,
+				Facts: exchange.Facts{Role: role, Info: reqinfo.New(http.MethodPost, c.path, true)},
 				Owner: owner{},
-				Info:  reqinfo.New(http.MethodPost, c.path, true),
 				Body:  buffer.Whole([]byte(c.request), new(atomic.Int64)),
 			}
 			res := &http.Response{

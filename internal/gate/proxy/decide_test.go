@@ -36,7 +36,7 @@ func TestOwner_LaterChecksReadTheChangedBody(t *testing.T) {
 	r.Header.Set("X-Api-Key", "k1")
 	x, r := g.open(httptest.NewRecorder(), r, nil)
 	defer g.done(x, r, true, true)
-	if f := (&checker{Gate: g, call: x, r: r}).run(); f != nil || x.Info.Priority != 7 {
+	if f := g.decide(x, r, nil); f != nil || x.Info.Priority != 7 {
 		t.Errorf("priority %d: %v", x.Info.Priority, f)
 	}
 }

@@ -16,34 +16,42 @@ import (
 	"github.com/hastate/hastate/internal/gate/protocol"
 )
 
-// checkMessages is checkKeyModels for gRPC. Each message of a stream may name another model, and
-// may do so twice. So the messages are checked while they pass, and a forbidden name aborts the
-// call before the server has the whole message.
-func (c *checker) checkMessages() *protocol.Failure {
+// guard applies the results of Resolve and Authorize to the part of the request that has yet to come.
+func (c *content) guard(found *names) {
 	call := c.call
-	if !inference.NamesModelInMessage(call.Info.ServerPath) {
-		return nil
+	if found.late != nil {
+		fields, late := c.fields, found.late
+		c.checkRest = func() *protocol.Failure {
+			model, _ := fields.Model() // the server judges a malformed body
+			if route, named := routeNaming(call.head.routes, model); named && route.Group != call.Group {
+				return late
+			}
+			return nil
+		}
 	}
-	if first := c.hintInMessage(); !c.keyMayName(first) {
-		return call.modelForbidden(first)
+	if call.GRPC && call.grant.mayName != nil && inference.NamesModelInMessage(call.Info.ServerPath) {
+		c.checkMessages()
 	}
+}
 
+// checkMessages checks the messages of a gRPC call while they pass, because each may name another
+// model, and may do so twice. A forbidden name aborts the call before the server has the whole message.
+func (c *content) checkMessages() {
 	checked, sink := io.Pipe()
 	messages := messageChecker{
 		source:   c.r.Body,
 		encoding: c.r.Header.Get("Grpc-Encoding"),
-		allowed:  c.keyMayName,
+		allowed:  c.call.grant.mayName,
 	}
 	c.r.Body = checked
 	context.AfterFunc(c.r.Context(), func() { _ = checked.Close() })
 	go func() { // it ends with the request at the latest
 		err := messages.copyTo(sink)
 		if errors.Is(err, errForbiddenName) {
-			call.forbiddenMessage.Store(true)
+			c.forbidden.Store(true)
 		}
 		sink.CloseWithError(err)
 	}()
-	return nil
 }
 
 var errForbiddenName = errors.New("a message names a model that the API key may not use")
