@@ -71,7 +71,7 @@ func explainResumeSupport(
 	support *pb.ResumeSupport,
 	settings *proxy.Settings,
 ) (_ *pb.ResumeSupport, warnings []string) {
-	mode := settings.Resume
+	mode := cmp.Or(settings.Resume, settings.InferenceResume)
 	for _, route := range settings.Routes {
 		if route.Group == support.GetGroup() {
 			mode = cmp.Or(route.Resume, mode)

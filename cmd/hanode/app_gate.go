@@ -83,6 +83,7 @@ func runAppGate(ctx context.Context, o config.AppGate, stderr io.Writer) error {
 		Members:     o.Members,
 		Credentials: insecure.NewCredentials(),
 		Logger:      slog.New(slog.NewTextHandler(stderr, nil)),
+		NeedsKeys:   o.NeedsKeys(),
 		AccessLog:   o.AccessLog,
 		StopTimeout: o.StopTimeout,
 		Idle:        debug.FreeOSMemory,

@@ -22,6 +22,7 @@ func TestCheck_Backups(t *testing.T) {
 	if err := checkOptions(t.Context(), o, io.Discard); err != nil {
 		t.Error(err)
 	}
+	o.Backup.Unencrypted = true
 	o.Backup.To, o.S3.Endpoint = "s3://bucket/prefix", "127.0.0.1:1"
 	if err := checkOptions(t.Context(), o, io.Discard); err == nil || !strings.Contains(err.Error(), "S3 endpoint") {
 		t.Errorf("an endpoint without a scheme: %v", err)

@@ -18,7 +18,7 @@ func TestConfigCheck_Print(t *testing.T) {
 		writeConfig(t, []byte("s3cret")),
 	}
 	for want, args := range map[string][]string{
-		"node_id: from-file|profile: wan|advertise: 127.0.0.1:8443|fence: gate|resume: auto|timeout: " +
+		"node_id: from-file|profile: wan|advertise: 127.0.0.1:8443|fence: gate|resume: always|timeout: " +
 			"5s|prefill: 5m0s|- env": {
 			"--instance-kind=vllm", "--instance-target=http://127.0.0.1:1", "--", "env", "HF_TOKEN=s3cret", "vllm",
 			"--api-key", "s3cret",

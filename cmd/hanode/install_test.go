@@ -39,7 +39,7 @@ func provisioned(t *testing.T, s provision.Settings, hosts ...string) *provision
 func TestInitConfig_IsValid(t *testing.T) {
 	command := []string{
 		"true", "--port=9000", "null", "010", "no", "", "--", "a, b", `{"k": "#\n"}`, "two\nlines", "é\t*x",
-		"2026-01-01",
+		"2026-01-01", "--enable-metrics",
 	}
 	for i, name := range slices.DeleteFunc(preset.Names(), func(name string) bool {
 		return !adapter.IsInferencePreset(name)

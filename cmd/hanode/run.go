@@ -131,7 +131,7 @@ func prepare(o config.Options, stderr io.Writer) (node.Config, *server, error) {
 	if err != nil {
 		return cfg, nil, err
 	}
-	if err := cfg.Validate(); err != nil {
+	if err := errors.Join(cfg.Validate(), o.ValidateAccess()); err != nil {
 		if server != nil {
 			err = errors.Join(err, server.close())
 		}

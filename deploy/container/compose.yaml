@@ -7,7 +7,7 @@
 #   curl 127.0.0.1:8081/v1/chat/completions -d '{"messages": [{"role": "user", "content": "Hello"}]}'
 #
 # Any gate works (8081 to 8083), also after `docker compose kill` of the primary's node.
-# This is for trying hastate: it has no TLS. examples/ has Compose files for real hosts.
+# This is for trying hastate: it has no TLS and no keys. examples/ has Compose files for real hosts.
 
 x-node: &node
   image: ${HASTATE_IMAGE:-localhost/hastate:dev}
@@ -18,6 +18,7 @@ x-node: &node
     - --gate-listen=0.0.0.0:8080
     - --http-listen=0.0.0.0:7101
     - --allow-plaintext
+    - --gate-open
     - --bootstrap-expect=3
     - --join=n1:7001,n2:7001,n3:7001
     - --instance-kind=grpc

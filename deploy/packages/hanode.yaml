@@ -20,7 +20,7 @@ data_dir: /var/lib/hanode
 # The proxy for clients of the model servers.
 #gate:
 #  listen: 10.0.0.1:8080
-#  protect: true
+#  api_keys_file: /etc/hanode/api-keys
 #  tls: {cert: /etc/hanode/node.pem, key: /etc/hanode/node.key}
 
 #instances:

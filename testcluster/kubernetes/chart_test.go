@@ -15,6 +15,7 @@ import (
 	"strings"
 	"testing"
 
+	"filippo.io/age"
 	"go.yaml.in/yaml/v3"
 
 	"github.com/hastate/hastate"
@@ -23,9 +24,12 @@ import (
 // manifests are the rendered objects by KIND/NAME.
 type manifests map[string]any
 
+const withKeys = "service.apiKeysSecretName=api-keys"
+
 func render(t *testing.T, flags string) manifests {
 	t.Helper()
-	out := run(t, "helm", append([]string{"template", "llm", chart, "--namespace", "ai"}, strings.Fields(flags)...)...)
+	args := []string{"template", "llm", chart, "--namespace", "ai", "--set", withKeys}
+	out := run(t, "helm", append(args, strings.Fields(flags)...)...)
 	all := manifests{}
 	decoder := yaml.NewDecoder(strings.NewReader(out))
 	for {
@@ -90,7 +94,7 @@ const (
 
 func TestChart_Lint(t *testing.T) {
 	t.Parallel()
-	run(t, "helm", "lint", "--strict", chart)
+	run(t, "helm", "lint", "--strict", chart, "--set", withKeys)
 	run(t, "helm", "lint", "--strict", chart, "-f", chart+"/values-vllm.yaml")
 	run(t, "helm", "lint", "--strict", chart, "-f", chart+"/values-ollama.yaml")
 }
@@ -108,6 +112,10 @@ func TestChart_Values(t *testing.T) {
 	}
 	run(t, dir+"/hactl", issue...)
 	if err := os.WriteFile(dir+"/keys", []byte("test: "+apiKey), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	identity, err := age.GenerateX25519Identity()
+	if err != nil {
 		t.Fatal(err)
 	}
 
@@ -138,7 +146,6 @@ func TestChart_Values(t *testing.T) {
 			server + "env.4.name":                                       "HOME",
 			server + "env.5.name":                                       "USER",
 			"StatefulSet/llm spec.volumeClaimTemplates.1.metadata.name": "models",
-			config + ".gate.resume":                                     "always",
 			config + ".gate.balance":                                    "spread",
 			config + ".gate.warm":                                       true,
 			config + ".gate.api_keys_file":                              "/etc/hanode/api-keys/keys",
@@ -178,6 +185,10 @@ func TestChart_Values(t *testing.T) {
 			"--set config.gate.stop_timeout=0",
 			map[string]any{pod + "terminationGracePeriodSeconds": 5 + stopSeconds + 10 + 5},
 		},
+		"open gates": {"--set service.apiKeysSecretName=,service.open=true", map[string]any{
+			config + ".gate.api_keys_file": absent,
+		}},
+		"exposed server": {"--set server.env[0].name=OLLAMA_HOST,server.env[0].value=0.0.0.0,server.allowExposed=true", nil},
 		"ephemeral models": {"--set models.size=1Gi,models.ephemeral=true", map[string]any{
 			"StatefulSet/llm spec.volumeClaimTemplates.1":                                   absent,
 			pod + "volumes.4.ephemeral.volumeClaimTemplate.spec.resources.requests.storage": "1Gi",
@@ -231,15 +242,16 @@ func TestChart_Values(t *testing.T) {
 			},
 		},
 		"backups kept for 1w": {
-			"--set backup.enabled=true,backup.existingClaim=b,backup.maxAge=1w",
+			"--set backup.enabled=true,backup.existingClaim=b,backup.maxAge=1w,backup.unencrypted=true",
 			map[string]any{config + ".backup.max_age": "1w"},
 		},
 		"backups kept for 1y": {
-			"--set backup.enabled=true,backup.existingClaim=b,backup.maxAge=1y",
+			"--set backup.enabled=true,backup.existingClaim=b,backup.maxAge=1y,backup.unencrypted=true",
 			map[string]any{config + ".backup.max_age": "1y"},
 		},
 		"backups and monitoring": {
 			"--set backup.enabled=true,backup.s3.url=s3://bucket/prod,backup.s3.endpoint=http://127.0.0.1:1,backup.s3.region=test,backup.s3.credentialsSecretName=s3," +
+				"backup.recipients={" + identity.Recipient().String() + "}," +
 				"backup.maxAge=30d,serviceMonitor.enabled=true,serviceMonitor.server=true,config.gate.resume=same,config.gate.limits.kept_bytes=134217728",
 			map[string]any{
 				config + ".backup.to":                                           "s3://bucket/prod",
@@ -295,7 +307,14 @@ func checkConfig(t *testing.T, m manifests, dir string) {
 	if err := os.WriteFile(file, []byte(local.Replace(fmt.Sprint(m.get(config)))), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	args := []string{"AWS_ACCESS_KEY_ID=test", "AWS_SECRET_ACCESS_KEY=test", dir + "/hanode", "config", "check"}
+	args := []string{"AWS_ACCESS_KEY_ID=test", "AWS_SECRET_ACCESS_KEY=test"}
+	variables, _ := m.get(server + "env").([]any)
+	for _, variable := range variables {
+		if dig(variable, "value") == "true" { // the others name files and objects of the cluster
+			args = append(args, fmt.Sprint(dig(variable, "name"), "=true"))
+		}
+	}
+	args = append(args, dir+"/hanode", "config", "check")
 	for _, arg := range m.list(server + "command")[2:] {
 		args = append(args, local.Replace(arg))
 	}
@@ -322,7 +341,11 @@ func TestChart_BadValues(t *testing.T) {
 		"replicas=2,witness.enabled=true,updater.enabled=false": "a witness needs the updater",
 		"models.size=1Gi,models.existingClaim=a":                "only one of",
 		"backup.s3.credentialsForBackupsOnly=true":              "needs backup.s3.credentialsSecretName",
-		"image.tag=0.6.0":                      "older than 0.7.0",
+		"image.tag=0.6.0":                                            "older than 0.7.0",
+		"service.apiKeysSecretName=":                                 "--set service.open=true",
+		"backup.enabled=true,backup.s3.url=s3://b":                   "--set backup.unencrypted=true",
+		"server.env[0].name=OLLAMA_HOST,server.env[0].value=0.0.0.0": "--set server.allowExposed=true",
+		"server.image=a,server.instance.kind=vllm,server.instance.target=b,server.command={vllm,--host,0.0.0.0}": "--host 0.0.0.0",
 		"replicaCount=5":                       "replicaCount",
 		"tls.mode=off":                         "mode",
 		"tls.certManager.issuerRef.name=a":     "unless tls.mode is certManager",
@@ -337,7 +360,7 @@ func TestChart_BadValues(t *testing.T) {
 		"fullnameOverride=1.llm":               "must start with a letter",
 		`podLabels.app\.kubernetes\.io/name=x`: "selects the pods",
 	} {
-		if _, err := try(t, "", "helm", "template", "llm", chart, "--set", set); err == nil {
+		if _, err := try(t, "", "helm", "template", "llm", chart, "--set", withKeys, "--set", set); err == nil {
 			t.Errorf("--set %s was accepted", set)
 		} else if _, message, _ := strings.Cut(err.Error(), "\n"); !strings.Contains(message, want) {
 			t.Errorf("--set %s: %v, want %q", set, err, want)

@@ -68,10 +68,13 @@ func TestKubernetes(t *testing.T) {
 const backupClaim = `{"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "backups"},
   "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}}`
 
+// statedChoices are the values that this chart needs besides values.yaml, and the last release does not know.
+const statedChoices = "service.open=true,backup.unencrypted=true"
+
 func (r *release) install(t *testing.T) {
 	t.Helper()
 	*r = release{}
-	r.installChart(t, chart)
+	r.installChart(t, chart, "--set", statedChoices)
 }
 
 // installChart replaces the release and its data.
@@ -266,7 +269,7 @@ func exampleServer(t *testing.T) {
 		"--timeout",
 		"3m",
 		"--set",
-		"tls.mode=none,antiAffinity.mode=preferred,server.resources.requests.cpu=100m,server.resources.requests.memory=256Mi",
+		"service.open=true,tls.mode=none,antiAffinity.mode=preferred,server.resources.requests.cpu=100m,server.resources.requests.memory=256Mi",
 		"--set",
 		"image.repository=localhost/hastate,image.tag=test,image.pullPolicy=Never",
 	)

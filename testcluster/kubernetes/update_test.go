@@ -161,14 +161,18 @@ func (r *release) fromRelease(t *testing.T) {
 		run(t, "kubectl", "label", "--overwrite", "statefulset/llm", "app.kubernetes.io/version="+version)
 	}
 	labelAs("0.6.0")
-	_, err := try(t, "", "helm", "upgrade", "llm", chart, "--reuse-values")
+	_, err := try(t, "", "helm", "upgrade", "llm", chart, "--reuse-values", "--set", statedChoices)
 	if err == nil || !strings.Contains(err.Error(), "older than 0.7.0") {
 		t.Errorf("upgrading an older chart: %v", err)
 	}
 	labelAs("0.7.0")
+	_, err = try(t, "", "helm", "upgrade", "llm", chart, "--reuse-values")
+	if err == nil || !strings.Contains(err.Error(), "--set service.open=true") {
+		t.Errorf("upgrading without keys: %v", err)
+	}
 
 	r.underLoad(t, func() {
-		upgrade(t)
+		upgrade(t, "--set", statedChoices)
 		r.settled(t, 3)
 		upgrade(t, "--set", "image.repository=localhost/hastate,models.size=1Gi,persistence.size=5Gi")
 		r.settled(t, 3)
@@ -190,7 +194,7 @@ func (r *release) fromRelease(t *testing.T) {
 func (r *release) witness(t *testing.T) {
 	t.Helper()
 	*r = release{witnesses: 1}
-	r.installChart(t, chart, "-f", "values-witness.yaml")
+	r.installChart(t, chart, "-f", "values-witness.yaml", "--set", statedChoices)
 	run(t, "kubectl", "get", "pvc", "models-llm-0", "models-llm-1")
 	primary := r.settled(t, 3)
 	standby := map[string]string{"llm-0": "llm-1", "llm-1": "llm-0"}[primary]

@@ -15,7 +15,6 @@ server:
     kind: ollama
     target: http://127.0.0.1:11434
     model: *model
-    canary: {blind: true}
   env:
     # The image listens on all interfaces, which would let clients bypass the gates.
     - {name: OLLAMA_HOST, value: "127.0.0.1:11434"}
@@ -33,7 +32,6 @@ service:
   apiKeysSecretName: api-keys
 config:
   gate:
-    resume: always
     # Remove this to keep one server at a time.
     balance: spread
     warm: true

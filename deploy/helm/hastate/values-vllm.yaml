@@ -37,7 +37,6 @@ service:
   apiKeysSecretName: api-keys
 config:
   gate:
-    resume: always
     # Remove this to keep one server at a time.
     balance: spread
     warm: true

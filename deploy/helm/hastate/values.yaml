@@ -32,8 +32,10 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# The model server, which hanode starts. It should listen on 127.0.0.1, so that clients must use a gate.
+# The model server, which hanode starts. It must listen on 127.0.0.1, so that clients must use a gate.
 server:
+  # Accept a command or a variable with 0.0.0.0, as when a NetworkPolicy closes the server's port.
+  allowExposed: false
   # Set image, command and instance together. Empty: a small example server from the hastate image.
   image: ""
   # The whole command line. The image's entrypoint is not used.
@@ -67,6 +69,7 @@ volumes: []
 # More keys of hanode.yaml (docs/reference/configuration.md). Those that the chart sets are refused.
 config:
   gate:
+    # This is hanode's default for an inference server. Here it applies to a server of your own too.
     protect: true
     ignore_group_header: true
 
@@ -92,8 +95,10 @@ service:
   annotations: {}
   # Secret with the tls.crt and tls.key that the gates present. Empty: plain HTTP.
   tlsSecretName: ""
-  # Secret whose entry "keys" has the clients' API keys, one "NAME: KEY" per line. Empty: the gates need none.
+  # Secret whose entry "keys" has the clients' API keys, one "NAME: KEY" per line.
   apiKeysSecretName: ""
+  # Do without that Secret: anyone who reaches a pod can use the model.
+  open: false
 
 # Time that a terminating pod keeps serving, so that Services and load balancers can drop it first.
 shutdownDelaySeconds: 5
@@ -162,6 +167,8 @@ backup:
   maxAge: ""
   # age public keys to encrypt to.
   recipients: []
+  # Do without them.
+  unencrypted: false
   # A ReadWriteMany claim that all pods mount.
   existingClaim: ""
   s3:

@@ -313,6 +313,12 @@ func (f *follower) apply() {
 	}
 	table := *members[0].table
 	f.chooseSettings(members)
+	if f.cfg.NeedsKeys && f.source.KeyOptions == nil {
+		f.giveUp(fmt.Errorf("node %s checks no API keys, so anyone who reaches this gate could use the model: "+
+			`give the nodes keys, or add "open: true" to gate.yaml (--open)`, f.source.Node))
+		f.source = nil // a reload must not take over
+		return
+	}
 	table.Settings = f.source.Settings
 	table.KeyOptions = f.source.KeyOptions // they name the groups of those routes
 	if err := f.gate.Follow(&table); err != nil {

@@ -29,6 +29,8 @@ type Config struct {
 	Certificate func() *x509.Certificate
 	Logger      *slog.Logger
 	AccessLog   bool
+	// NeedsKeys ends the gate if its members check no API keys.
+	NeedsKeys bool
 	// StopTimeout is how long running requests may take once Run's context has ended.
 	StopTimeout time.Duration
 	// Idle is called now and then while there are no requests.

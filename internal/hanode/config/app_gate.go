@@ -26,6 +26,7 @@ type AppGate struct {
 	TLS            TLS           `yaml:"tls"`
 	Name           string        `yaml:"name"`
 	AllowPlaintext bool          `yaml:"allow_plaintext"`
+	Open           bool          `yaml:"open"`
 	AccessLog      bool          `yaml:"access_log"`
 	StopTimeout    time.Duration `yaml:"stop_timeout"`
 }
@@ -92,6 +93,15 @@ func (o *AppGate) read(path string) error {
 		}
 	}
 	return nil
+}
+
+// NeedsKeys reports whether the gate may follow only members that check API keys.
+func (o AppGate) NeedsKeys() bool { return !o.Open && isBeyondLoopback(o.Listen) }
+
+// isBeyondLoopback reports whether an address is host:port, with a host that is not loopback.
+func isBeyondLoopback(address string) bool {
+	host, _, err := net.SplitHostPort(address)
+	return err == nil && !input.Loopback(host)
 }
 
 // check brings the addresses into their canonical form, and refuses what the gate cannot run with.

@@ -48,6 +48,11 @@ var AppGateSettings = Table{
 				"TLS.",
 		},
 		{
+			Key:  "open",
+			Flag: "open",
+			Help: "Allow a --listen address that is not loopback although the members check no API keys.",
+		},
+		{
 			Key:  "access_log",
 			Flag: "access-log",
 			Help: "Log each request.",

@@ -4,14 +4,15 @@ package config
 
 import "time"
 
-// Backup converts to node.BackupConfig.
+// Backup is node.BackupConfig.
 type Backup struct {
-	To         string        `yaml:"to"`
-	Every      string        `yaml:"every"`
-	Keep       int           `yaml:"keep"`
-	MaxAge     time.Duration `yaml:"max_age"`
-	Timeout    time.Duration `yaml:"timeout"`
-	Recipients []string      `yaml:"recipients" input:"list"`
+	To          string        `yaml:"to"`
+	Every       string        `yaml:"every"`
+	Keep        int           `yaml:"keep"`
+	MaxAge      time.Duration `yaml:"max_age"`
+	Timeout     time.Duration `yaml:"timeout"`
+	Recipients  []string      `yaml:"recipients" input:"list"`
+	Unencrypted bool          `yaml:"unencrypted"`
 }
 
 // S3 converts to node.S3Config.

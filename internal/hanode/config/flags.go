@@ -4,6 +4,7 @@ package config
 
 import (
 	"fmt"
+	"strconv"
 	"time"
 
 	"github.com/spf13/pflag"
@@ -27,6 +28,9 @@ func (s Setting) bind(fs *pflag.FlagSet, options any) {
 		fs.StringVar(p, s.Flag, *p, usage)
 	case *bool:
 		fs.BoolVar(p, s.Flag, *p, usage)
+	case **bool:
+		flag := fs.VarPF(optionalBool{p}, s.Flag, "", usage)
+		flag.NoOptDefVal = "true"
 	case *int:
 		fs.IntVar(p, s.Flag, *p, usage)
 	case *int32:
@@ -52,4 +56,17 @@ func (s Setting) bind(fs *pflag.FlagSet, options any) {
 	if s.Default != nil {
 		fs.Lookup(s.Flag).DefValue = s.DefaultText()
 	}
+}
+
+// optionalBool is a boolean flag whose value is nil unless it is given.
+type optionalBool struct{ value **bool }
+
+func (optionalBool) Type() string { return "bool" }
+
+func (b optionalBool) String() string { return strconv.FormatBool(isOn(*b.value)) }
+
+func (b optionalBool) Set(text string) error {
+	on, err := strconv.ParseBool(text)
+	*b.value = &on
+	return err
 }

@@ -17,7 +17,7 @@ type Gate struct {
 	AccessLog         bool          `yaml:"access_log"`
 	StopTimeout       time.Duration `yaml:"stop_timeout"`
 	Resume            string        `yaml:"resume"`
-	BufferText        *bool         `yaml:"buffer_text"`
+	BufferText        bool          `yaml:"buffer_text"`
 	Warm              bool          `yaml:"warm"`
 	StoreResponses    bool          `yaml:"store_responses"`
 	Balance           string        `yaml:"balance"`
@@ -28,13 +28,14 @@ type Gate struct {
 	FallbackKeyFile   string        `yaml:"fallback_key_file"`
 	FallbackModel     string        `yaml:"fallback_model"`
 	Client            ClientLimits  `yaml:"client"`
-	Protect           bool          `yaml:"protect"`
+	Protect           *bool         `yaml:"protect"`
 	AllowPaths        []string      `yaml:"allow_paths" input:"list"`
 	DenyPaths         []string      `yaml:"deny_paths" input:"list"`
 	APIKeysFile       string        `yaml:"api_keys_file"`
+	Open              bool          `yaml:"open"`
 	IgnoreGroupHeader bool          `yaml:"ignore_group_header"`
 	TrustedProxies    []string      `yaml:"trusted_proxies" input:"list"`
-	RewriteHost       bool          `yaml:"rewrite_host"`
+	RewriteHost       *bool         `yaml:"rewrite_host"`
 	Limits            GateLimits    `yaml:"limits"`
 	Routes            []Route       `yaml:"routes"`
 
@@ -111,9 +112,12 @@ func (o Gate) Unused() bool {
 	return o.Listen == "" &&
 		(o.Warm ||
 			o.StoreResponses ||
-			o.Protect ||
+			isOn(o.Protect) ||
 			o.Balance != "" ||
 			o.APIKeysFile != "" ||
 			len(o.Fallback)+len(o.Routes)+len(o.Groups) > 0 ||
 			o.Client != ClientLimits{})
 }
+
+// isOn reports whether a setting whose default depends on others is set to true.
+func isOn(setting *bool) bool { return setting != nil && *setting }

@@ -25,7 +25,7 @@ func (o Gate) config() (node.GateConfig, error) {
 	c.AccessLog = o.AccessLog
 	c.Limits = proxy.Limits(o.Limits)
 	c.Resume = resume.Mode(o.Resume)
-	c.RewriteHost = o.RewriteHost
+	c.StreamText = !o.BufferText
 	c.StoreResponses = o.StoreResponses
 	c.Responses = proxy.ResponseLimits{TTL: o.ResponsesTTL, Quota: o.ResponsesQuota}
 	c.Warm = o.Warm
@@ -48,7 +48,7 @@ func (o Gate) config() (node.GateConfig, error) {
 	}
 	c.Fallback = defaults.Fallback
 	c.Clients = defaults.Clients
-	c.Protect = o.Protect
+	c.Protect = isOn(o.Protect)
 	c.AllowPaths = o.AllowPaths
 	c.IgnoreGroupHeader = o.IgnoreGroupHeader
 	c.DenyPaths = o.DenyPaths
@@ -89,7 +89,7 @@ func (o Gate) config() (node.GateConfig, error) {
 func (o Gate) groups() map[string]proxy.GroupPaths {
 	groups := map[string]proxy.GroupPaths{}
 	for _, route := range o.Routes {
-		if group := cmp.Or(route.Group, o.Group); o.Protect && group != "" {
+		if group := cmp.Or(route.Group, o.Group); isOn(o.Protect) && group != "" {
 			groups[group] = proxy.GroupPaths{}
 		}
 	}
@@ -142,13 +142,4 @@ func (o Route) route() (proxy.Route, error) {
 		r.Fallback.Authorization = key.Header
 	}
 	return r, nil
-}
-
-// buffersText returns gate.buffer_text. A fleet has "resume: always" without its user's choice, so
-// there the default is to stream.
-func (o Options) buffersText() bool {
-	if o.Gate.BufferText != nil {
-		return *o.Gate.BufferText
-	}
-	return !o.InFleet()
 }

@@ -19,9 +19,9 @@ func TestGate_GroupsWithBaseURLs(t *testing.T) {
 		want []string
 	}{
 		"routes":            {Gate{Group: "chat", Routes: routes}, nil},
-		"routes, protected": {Gate{Group: "chat", Routes: routes, Protect: true}, []string{"chat", "embed"}},
+		"routes, protected": {Gate{Group: "chat", Routes: routes, Protect: new(true)}, []string{"chat", "embed"}},
 		"listed":            {Gate{Group: "chat", Routes: routes, Groups: own}, []string{"embed"}},
-		"both":              {Gate{Routes: routes, Groups: own, Protect: true}, []string{"embed"}},
+		"both":              {Gate{Routes: routes, Groups: own, Protect: new(true)}, []string{"embed"}},
 	} {
 		groups := c.gate.groups()
 		if got := slices.Sorted(maps.Keys(groups)); !slices.Equal(got, c.want) {

@@ -27,7 +27,7 @@ func CheckGenerated(text []byte) error {
 	}
 	o = o.Normalized()
 	o.removeFiles()
-	if err := errors.Join(o.ValidateNice(), o.checkChild()); err != nil {
+	if err := errors.Join(o.ValidateNice(), o.checkChild(), o.ValidateAccess()); err != nil {
 		return err
 	}
 

@@ -69,13 +69,12 @@ func NodeConfig(o Options, logTo io.Writer) (node.Config, error) {
 			LogBytes:  o.Snapshot.LogBytes,
 		},
 		LogStore:      logstore.Kind(o.LogStore),
-		Backup:        node.BackupConfig(o.Backup),
+		Backup:        o.Backup.config(),
 		S3:            node.S3Config(o.S3),
 		Version:       build.Version(),
 		FleetRevision: o.FleetRevision,
 		Logger:        logger,
 	}
-	cfg.Gate.StreamText = !o.buffersText()
 	if secure != nil {
 		cfg.ServerTLS = secure.Mutual()
 		cfg.ClientTLS = secure.Mutual()
@@ -115,12 +114,34 @@ func NodeConfig(o Options, logTo io.Writer) (node.Config, error) {
 				ServerName: in.Name,
 				KeyFile:    in.KeyFile,
 				Stall:      adapter.Stall{Decode: in.Stall.Decode, Prefill: in.Stall.Prefill, Idle: in.Stall.Idle},
-				Canary:     adapter.Canary(in.Canary),
+				Canary:     o.canaryOf(in),
 				Logger:     logger,
 			},
 		})
 	}
+	o.setGateDefaults(&cfg)
 	return cfg, nil
+}
+
+func (b Backup) config() node.BackupConfig {
+	return node.BackupConfig{
+		To:         b.To,
+		Every:      b.Every,
+		Keep:       b.Keep,
+		MaxAge:     b.MaxAge,
+		Timeout:    b.Timeout,
+		Recipients: b.Recipients,
+	}
+}
+
+func (o Options) canaryOf(in Instance) adapter.Canary {
+	return adapter.Canary{
+		Interval: in.Canary.Interval,
+		Failures: in.Canary.Failures,
+		Blind:    o.sendsBlindCanaries(in),
+		Path:     in.Canary.Path,
+		Body:     in.Canary.Body,
+	}
 }
 
 // AddressOf is the host and port of a URL or address, empty if it has none.

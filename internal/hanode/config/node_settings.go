@@ -125,8 +125,16 @@ var NodeSettings = Table{
 				"client's credentials.",
 		},
 		{
-			Key:  "gate.protect",
-			Flag: "gate-protect",
+			Key:  "gate.open",
+			Flag: "gate-open",
+			Help: "Allow a gate without --gate-api-keys-file on addresses other than loopback.",
+			Details: "Anyone who reaches it can then use the model and the fallback URL, unless the model " +
+				"server checks keys itself.",
+		},
+		{
+			Key:     "gate.protect",
+			Flag:    "gate-protect",
+			Implied: "true for the requests to a model server preset other than rayserve",
 			Help: "Pass only inference requests, on every route. Others, such as the model server's " +
 				"sleep, load and delete endpoints, get 403.",
 		},
@@ -195,15 +203,15 @@ var NodeSettings = Table{
 		{
 			Key:     "gate.resume",
 			Flag:    "gate-resume",
-			Implied: "auto for model server presets, otherwise off",
+			Implied: "always for model server presets and balanced routes, otherwise off",
 			Help: "How running inference requests survive a failover: auto (retry or continue), always " +
 				"(also buffer tool calls and other output that cannot be continued), off, same (only " +
 				"replay) or any (trust unverified servers).",
 			Details: "A route may set its own.",
 		},
 		{
-			Key:     "gate.buffer_text",
-			Implied: "false in a fleet, otherwise true",
+			Key:  "gate.buffer_text",
+			Flag: "gate-buffer-text",
 			Help: "Whether --gate-resume always also buffers plain text that the server could not " +
 				"continue. Such a response then survives a failover, but arrives in one piece.",
 		},
@@ -222,7 +230,8 @@ var NodeSettings = Table{
 			Key:  "gate.warm",
 			Flag: "gate-warm",
 			Help: "Send the long prompts that the primary has served to its likely successor, to keep " +
-				"that standby's prefix cache warm. Default route only.",
+				"that standby's prefix cache warm. Only for vllm, sglang, llamacpp, ollama and tgi. Default " +
+				"route only.",
 		},
 		{
 			Key:  "gate.warming",
@@ -460,8 +469,9 @@ groups:
     stateless: [/predict]              # balanced, and repeated if their server is lost`,
 		},
 		{
-			Key:  "gate.rewrite_host",
-			Flag: "gate-rewrite-host",
+			Key:     "gate.rewrite_host",
+			Flag:    "gate-rewrite-host",
+			Implied: "true if --instance-address is not loopback",
 			Help: "Send the model server its own address as Host instead of the client's. The ollama " +
 				"preset does this by itself.",
 		},
@@ -561,8 +571,9 @@ groups:
 			Details: "They must span at least this many times --instance-stall-idle.",
 		},
 		{
-			Key:  "instances[].canary.blind",
-			Flag: "instance-canary-blind",
+			Key:     "instances[].canary.blind",
+			Flag:    "instance-canary-blind",
+			Implied: "with a gate, true for ollama, openai and oip, and for http and tcp with the fence gate",
 			Help: "Send canary requests even if the server does not report whether it is busy. Not for " +
 				"grpc.",
 			Details: "Then --instance-stall-idle must exceed the longest time that a request may queue.",
@@ -831,7 +842,13 @@ workers:
 		{
 			Key:  "backup.recipients",
 			Flag: "backup-recipients",
-			Help: "The age public keys to encrypt backups to, comma-separated.",
+			Help: "The age public keys to encrypt backups to, comma-separated. Backups to S3 or to a " +
+				"network file system need them.",
+		},
+		{
+			Key:  "backup.unencrypted",
+			Flag: "backup-unencrypted",
+			Help: "Allow backups that leave this host without --backup-recipients.",
 		},
 		{
 			Key:  "restore.from",

@@ -106,11 +106,11 @@ type Stall struct {
 	Idle    time.Duration `yaml:"idle"`
 }
 
-// Canary converts to adapter.Canary.
+// Canary is adapter.Canary.
 type Canary struct {
 	Interval time.Duration `yaml:"interval"`
 	Failures int           `yaml:"failures"`
-	Blind    bool          `yaml:"blind"`
+	Blind    *bool         `yaml:"blind"`
 	Path     string        `yaml:"path"`
 	Body     string        `yaml:"body"`
 }

@@ -3,7 +3,7 @@
 {{- /* hanode.yaml: the chart's own keys merged with .Values.config. */ -}}
 {{- define "hastate.config" -}}
 {{- $extra := deepCopy (.Values.config | default dict) -}}
-{{- range list "node_id" "data_dir" "listen" "advertise" "http_listen" "join" "bootstrap_expect" "replica" "allow_plaintext" "tls" "backup" "instances" "gate.listen" "gate.advertise" "gate.tls" "child.command" "child.stop_timeout" "s3.endpoint" "s3.region" -}}
+{{- range list "node_id" "data_dir" "listen" "advertise" "http_listen" "join" "bootstrap_expect" "replica" "allow_plaintext" "tls" "backup" "instances" "gate.listen" "gate.advertise" "gate.tls" "gate.open" "child.command" "child.stop_timeout" "s3.endpoint" "s3.region" -}}
 {{- $path := splitList "." . -}}
 {{- $parent := ternary $extra (get $extra (first $path) | default dict) (eq (len $path) 1) -}}
 {{- if hasKey $parent (last $path) -}}

@@ -109,6 +109,13 @@ spec:
         - name: HANODE_BOOTSTRAP_EXPECT
           valueFrom: {configMapKeyRef: {name: {{ $name }}, key: bootstrap-expect}}
         - {name: HACTL_CONFIG, value: /etc/hanode/config/hactl.yaml}
+        {{- /* These two are variables, which the image of the previous release ignores. */}}
+        {{- if .Values.service.open }}
+        - {name: HANODE_GATE_OPEN, value: "true"}
+        {{- end }}
+        {{- if .Values.backup.unencrypted }}
+        - {name: HANODE_BACKUP_UNENCRYPTED, value: "true"}
+        {{- end }}
         {{- if $s3Secret }}
         - {name: {{ if .Values.backup.s3.credentialsForBackupsOnly }}HANODE_S3{{ else }}AWS_SHARED{{ end }}_CREDENTIALS_FILE, value: /etc/hanode/s3/credentials}
         {{- end }}

@@ -30,6 +30,20 @@
 {{- if and .Values.backup.s3.credentialsForBackupsOnly (not .Values.backup.s3.credentialsSecretName) }}
 {{- fail "backup.s3.credentialsForBackupsOnly needs backup.s3.credentialsSecretName" }}
 {{- end }}
+{{- if not (or .Values.service.apiKeysSecretName .Values.service.open ((.Values.config).gate).api_keys_file) }}
+{{- fail "the gates would need no key, so anyone who reaches a pod could use the model: add --set service.apiKeysSecretName=NAME, or --set service.open=true" }}
+{{- end }}
+{{- with .Values.backup }}
+{{- if and .enabled (or .s3.url .existingClaim) (not .recipients) (not .unencrypted) }}
+{{- fail "backups would not be encrypted: add --set 'backup.recipients={AGE_PUBLIC_KEY}', or --set backup.unencrypted=true" }}
+{{- end }}
+{{- end }}
+{{- $line := join " " $server.command }}
+{{- range $server.env }}{{ $line = printf "%s %v=%v" $line .name .value }}{{ end }}
+{{- $exposed := regexFind `(--host|--hostname|--http-address|--grpc-address|--bind|_HOST)[= ]["']?(https?://)?(0[.]0[.]0[.]0|\[?::(\]|\s|$))` $line }}
+{{- if and $exposed (not $server.allowExposed) }}
+{{- fail (printf "with %q the server listens beyond loopback, so clients can bypass the gates and their keys: use 127.0.0.1, or add --set server.allowExposed=true" $exposed) }}
+{{- end }}
 
 {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
 {{- $labels := .spec.selector.matchLabels | default dict }}
