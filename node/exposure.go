@@ -17,6 +17,7 @@ import (
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/sockets"
+	"github.com/hastate/hastate/internal/status/problem"
 )
 
 const (
@@ -78,10 +79,7 @@ func (c Config) findExposed() (lines []string) {
 			host, text, _ := net.SplitHostPort(address) // an empty host is not loopback
 			port, err := strconv.Atoi(text)
 			if err == nil && input.Loopback(host) && (listensOnAll("tcp", port) || listensOnAll("tcp6", port)) {
-				lines = append(lines, fmt.Sprintf("the model server of %s listens on all interfaces at port %d, "+
-					"so clients can bypass the gate and its keys: "+
-					"make it listen on 127.0.0.1, unless a firewall closes the port",
-					c.NodeID, port))
+				lines = append(lines, problem.ExposureWarning(c.NodeID, port))
 			}
 		}
 	}

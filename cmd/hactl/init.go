@@ -80,7 +80,7 @@ host, and later add or replace hosts in it.`,
 		"`name` of the model to keep loaded and to probe (default: the first that the server lists)")
 	f.BoolVar(&r.SinglePrimary, "single-primary", false, "serve from one server at a time: no balancing")
 	f.BoolVar(&r.AllowExposed, "allow-exposed-server", false,
-		"let the server listen beyond loopback, where clients can bypass the gate: add no --host, and do not warn")
+		"let the server listen beyond loopback, where clients can bypass the gate: add no --host, and accept any")
 	f.BoolVar(&r.Verbatim, "verbatim", false, "append no flags to the server's command")
 	f.StringVar(&r.VIP, "vip", "",
 		"virtual IP `address` for clients, in the hosts' subnet; the hosts need keepalived and curl")

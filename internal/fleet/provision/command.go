@@ -27,7 +27,7 @@ var (
 )
 
 // complete derives the server's target, and the rest of its command and environment. With verbatim,
-// addServerFlags is skipped.
+// bindToLoopback and addServerFlags are skipped.
 func (s *server) complete(verbatim bool) (err error) {
 	s.kind = kinds.Of(s.Preset).Init
 	if err := s.checkCommand(); err != nil {
@@ -62,6 +62,9 @@ func (s *server) complete(verbatim bool) (err error) {
 	}
 	if s.Target == "" {
 		s.Target = "http://127.0.0.1:" + s.choosePort(asWritten, slot.first)
+	}
+	if !verbatim {
+		s.bindToLoopback()
 	}
 	// A container gets only the variables that its options name.
 	if s.container != nil {
@@ -226,8 +229,10 @@ func (s *server) publishPort(slotPort, containerPort string) string {
 
 // addServerFlags appends the flags that hastate needs, unless the command has them.
 func (s *server) addServerFlags() {
-	if !hostArgument.MatchString(s.line()) {
-		s.addHostFlag()
+	// The host cannot reach a container's loopback.
+	defaultsToLoopback := len(s.kind.LoopbackSettings) == 0
+	if s.bridged() && defaultsToLoopback && !hostArgument.MatchString(s.line()) {
+		s.addFlags("--host", "0.0.0.0")
 	}
 	// Give the model the name that requests will have. A router names its models itself.
 	if s.needsName() && !s.hasAnyFlag(s.kind.RouterFlags...) {
@@ -254,26 +259,6 @@ func (s *server) addKeptFlags() {
 		return
 	}
 	s.Kept = keptFlags{}
-}
-
-// addHostFlag adds --host if that is needed for the node to reach the server, or to keep clients
-// from reaching it.
-func (s *server) addHostFlag() {
-	if s.bridged() {
-		// The host cannot reach a container's loopback. Only the servers that listen on all
-		// interfaces by default have a LoopbackFlag, so the others must be told to.
-		defaultsToLoopback := s.kind.LoopbackFlag == ""
-		if defaultsToLoopback {
-			s.addFlags("--host", "0.0.0.0")
-		}
-		return
-	}
-	// allow_exposed lets the server in the host's own node keep its default address. A server in a
-	// separate node is moved to loopback even then.
-	staysExposed := s.AllowExposed && s.runsInHostNode()
-	if !staysExposed && s.exposureWarning() != "" {
-		s.addFlags("--host", "127.0.0.1")
-	}
 }
 
 // checkContainerAddress refuses a server that listens on the loopback of its container.

@@ -13,7 +13,7 @@ import (
 func TestServerCommand_OfTheFlags(t *testing.T) {
 	for _, c := range []struct {
 		preset, command, added string
-		warns                  bool
+		refused                bool
 	}{
 		{"vllm", "/opt/venv/bin/vllm|serve|org/model", " --host 127.0.0.1", false},
 		{"vllm", "vllm|serve|m|--host=0.0.0.0", "", false},
@@ -32,7 +32,7 @@ func TestServerCommand_OfTheFlags(t *testing.T) {
 		}
 		got, warnings := strings.Join(s.Command, " "), strings.Join(s.warnings(), "\n")
 		if got != strings.ReplaceAll(c.command, "|", " ")+c.added ||
-			strings.Contains(warnings, "aborted response") != c.warns ||
+			(s.checkAbortCounters() != nil) != c.refused ||
 			strings.Contains(warnings, "also has"+c.added) != (c.added != "") {
 			t.Errorf("%s becomes %s, with the warnings %q", c.command, got, warnings)
 		}
@@ -153,15 +153,11 @@ func TestServerCommand_KeysAndWarnings(t *testing.T) {
 		`preset: vllm, command: vllm serve /m`: {
 			"new server m-1 at http://127.0.0.1:7302, with --port 7302 --host 127.0.0.1",
 		},
-		`preset: vllm, command: "vllm serve /m --port {port}", verbatim: true`: {
-			`--port, "7302"]`, "listens on all interfaces", "make sure that it has that name",
+		`preset: vllm, command: "vllm serve /m --host ::1 --port {port}", verbatim: true`: {
+			`--port, "7302"]`, "make sure that it has that name",
 		},
-		`preset: vllm, command: vllm serve /m --host 0.0.0.0`:                      {"beyond loopback"},
-		`preset: vllm, command: vllm serve /m --host 0.0.0.0, allow_exposed: true`: {"!bypass the gate and"},
-		`preset: vllm, command: "docker run -p {port}:8000 i"`: {
-			"beyond loopback", "mount a volume at /root/.cache/vllm",
-		},
-		`preset: vllm, command: "docker run --network host i --port {port}"`: {"all interfaces"},
+		`preset: vllm, command: "docker run i"`:                              {"mount a volume at /root/.cache/vllm"},
+		`preset: vllm, command: "docker run --network host i --port {port}"`: {"cannot see where"},
 		`preset: vllm, command: vllm serve /m, stall: {idle: 2m, prefill: 10m}`: {
 			"stall: {decode: 0s, prefill: 10m0s, idle: 2m0s}",
 		},
@@ -187,18 +183,13 @@ func TestServerCommand_KeysAndWarnings(t *testing.T) {
 		`preset: ollama, command: ollama serve, gpus: [1], env: {OLLAMA_VULKAN: 0}`: {
 			"!uses Vulkan", "CUDA_VISIBLE_DEVICES=1",
 		},
-		`preset: llamacpp, command: llama-server, gpus: [1]`: {"uses Vulkan"},
-		`preset: sglang, command: "start {port}"`: {
-			"cannot see the server's flags", "aborted response", "verbatim: true",
-		},
-		`preset: sglang, command: "start {port}", verbatim: true`: {"!--enable-metrics"},
-		`preset: sglang, command: sglang serve, verbatim: true`: {
-			"needs --enable-metrics", "aborted response",
-		},
-		`preset: vllm, command: "start {port}"`:                                                  {"cannot see where"},
-		`preset: vllm, command: "start {port}", verbatim: true`:                                  {"!bypass the gate and"},
-		`preset: llamacpp, command: llama-server, env: {LLAMA_ARG_ENDPOINT_METRICS: 1}`:          {"!hang detection"},
-		`preset: sglang, command: "start --port {port} --enable-dp-attention", gpus: [1+2, 3+4]`: {"its own --dist-init-addr"},
+		`preset: llamacpp, command: llama-server, gpus: [1]`:                                                      {"uses Vulkan"},
+		`preset: llamacpp, command: "start {port}"`:                                                               {"cannot see the server's flags", "verbatim: true"},
+		`preset: sglang, command: "start {port}", verbatim: true`:                                                 {"!--enable-metrics"},
+		`preset: vllm, command: "start {port}"`:                                                                   {"cannot see where"},
+		`preset: vllm, command: "start {port}", verbatim: true`:                                                   {"!cannot see where"},
+		`preset: llamacpp, command: llama-server, env: {LLAMA_ARG_ENDPOINT_METRICS: 1}`:                           {"!hang detection"},
+		`preset: sglang, command: "start --port {port} --enable-dp-attention --enable-metrics", gpus: [1+2, 3+4]`: {"its own --dist-init-addr"},
 	} {
 		dir := memdir.New(t)
 		p := apply(t, dir, "hosts: a\nmodels: {m: {"+model+"}}")

@@ -3,6 +3,7 @@
 package provision
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -115,7 +116,7 @@ func (e *fileEditor) checkOtherFlags() error {
 		{"--preset", differs(given.Preset, model.Preset)},
 		{"--model", differs(given.Model, model.Model)},
 		{"--vip", differs(given.VIP, e.VIP)},
-		{"--backup-to", differs(given.BackupTo, e.BackupTo)},
+		{"--backup-to", differs(given.BackupTo, cmp.Or(e.BackupTo, noBackups))},
 		{"--s3-endpoint", differs(given.S3Endpoint, e.S3Endpoint)},
 		{"--single-primary", given.SinglePrimary && !model.SinglePrimary},
 		{"--verbatim", given.Verbatim && !model.Verbatim},

@@ -120,7 +120,7 @@ func (p *Plan) migrate030(settingsText []byte) (fleetText []byte, err error) {
 // own node.
 func (h *placedHost) exposesServerInHostNode() bool {
 	s := h.serverInHostNode()
-	return s != nil && s.exposureWarning() != ""
+	return s != nil && (s.checkExposure() != nil || s.exposureWarning() != "")
 }
 
 // readOldHosts adds the hosts that have a directory to p.before. It returns the file that the

@@ -23,7 +23,7 @@ models:
 		`name, "v", --shutdown-timeout, "5"]`,
 		`alias, "l"]`,
 		`alias, "l", --log-verbosity, "2"]`,
-		"revision: 1\n",
+		fmt.Sprintln("revision:", generatorVersion),
 		"",
 	)
 	for _, name := range []string{

@@ -23,6 +23,9 @@ var ownPresets = []string{adapter.KindHTTP, adapter.KindTCP, presetGRPCHealth, a
 // isOwn reports whether the model has one of ownPresets.
 func (m Model) isOwn() bool { return slices.Contains(ownPresets, m.Preset) }
 
+// CanBeWarmed reports whether the model's servers may get copies of clients' requests.
+func (m Model) CanBeWarmed() bool { return kinds.Of(m.Preset).TextEngine }
+
 // presetNames returns the presets that a model may have.
 func presetNames() []string { return slices.Concat(kinds.InferenceNames(), ownPresets) }
 

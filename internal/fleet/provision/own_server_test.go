@@ -87,10 +87,10 @@ func TestFurtherPorts(t *testing.T) {
 		metrics = "metrics: http://127.0.0.1:7502/metrics"
 	)
 	for model, want := range map[string][]string{
-		`preset: mlserver, command: mlserver start /m`: {"target: http://127.0.0.1:8080", "!MLSERVER"},
+		`preset: mlserver, command: mlserver start /m`: {"target: http://127.0.0.1:8080", "!MLSERVER_HTTP_PORT"},
 		`preset: mlserver, command: mlserver start /m, replicas: 2`: {
 			"target: http://127.0.0.1:7302", grpc, metrics, "!collide",
-			"MLSERVER_GRPC_PORT=7402\nMLSERVER_HTTP_PORT=7302\nMLSERVER_METRICS_PORT=7502",
+			"MLSERVER_GRPC_PORT=7402\nMLSERVER_HOST=127.0.0.1\nMLSERVER_HTTP_PORT=7302\nMLSERVER_METRICS_PORT=7502",
 		},
 		`preset: mlserver, command: start, env: {MLSERVER_HTTP_PORT: "{port}", MLSERVER_GRPC_PORT: 9001}`: {
 			"grpc_address: 127.0.0.1:9001", metrics, "MLSERVER_GRPC_PORT=9001",
@@ -100,7 +100,7 @@ func TestFurtherPorts(t *testing.T) {
 		},
 		`preset: triton, command: "tritonserver --http-port={port}"`: {
 			grpc, metrics,
-			`--grpc-port, "7402", --metrics-port, "7502"]`,
+			`--grpc-port, "7402", --metrics-port, "7502",`,
 		},
 		`preset: triton, command: "start {port} {port2} {port3}"`: {`[start, "7302", "7402", "7502"]`, grpc, metrics},
 		`preset: triton, command: "start {port}", replicas: 2`:    {"collide on the gRPC port", "!grpc_address"},
@@ -120,7 +120,7 @@ func TestFurtherPorts_StayForAnExistingServer(t *testing.T) {
 
 	apply(t, dir, fmt.Sprintf(file, ", replicas: 2"))
 	apply(t, dir, fmt.Sprintf(file, ", replicas: 2"))
-	if env := get(dir, "a/m-1/node.env"); strings.TrimSpace(env) != "MLSERVER_HTTP_PORT=7302" {
+	if env := get(dir, "a/m-1/node.env"); strings.TrimSpace(env) != "MLSERVER_HOST=127.0.0.1\nMLSERVER_HTTP_PORT=7302" {
 		t.Errorf("the existing server has %q", env)
 	}
 	expect(t, get(dir, "a/m-2/node.env"), "MLSERVER_GRPC_PORT=7403")

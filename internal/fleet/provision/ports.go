@@ -61,7 +61,7 @@ func (s *server) acceptsPortSettings() bool {
 	if ports.HTTP == "" || len(s.Command) == 0 || s.Verbatim || s.Target != "" {
 		return false
 	}
-	return ports.Launcher == "" || s.launches(ports.Launcher)
+	return s.kind.Program == "" || s.launches(s.kind.Program)
 }
 
 // needsSlotPorts reports whether a new server with several ports gets those of its slot. One that
@@ -77,7 +77,7 @@ func (s *server) moveToSlotPorts(asWritten string, slot slotPorts) {
 	set := func(setting, placeholder, port string) {
 		switch {
 		case s.settingValue(setting) != "" || strings.Contains(asWritten, placeholder):
-		case strings.HasPrefix(setting, "-"):
+		case isFlag(setting):
 			s.addFlags(setting, port)
 		default:
 			s.Env[setting] = port

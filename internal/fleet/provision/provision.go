@@ -136,6 +136,9 @@ func NewPlan(request Request) (*Plan, error) {
 	if err := p.checkBackups(request); err != nil {
 		return nil, err
 	}
+	if err := p.checkSafety(); err != nil {
+		return nil, err
+	}
 	p.Warnings = append(p.Warnings, p.layout.warnings()...)
 
 	// Generate the files, and compare them with the directory.

@@ -59,6 +59,8 @@ type server struct {
 	wantsCertificate bool
 	// addedFlags are the words that were appended to the command.
 	addedFlags []string
+	// boundBy are the flags and variables that bindToLoopback has set.
+	boundBy []string
 	// completionWarnings are the warnings about the command that complete has found.
 	completionWarnings []string
 }

@@ -13,7 +13,9 @@ const (
 	// stateVersion is the format of stateFile. migrate.go reads the earlier ones.
 	stateVersion = 2
 	// generatorVersion counts the releases that changed what the same FleetFile generates.
-	generatorVersion = 1
+	generatorVersion = 2
+	// bindsAllServers is the first generatorVersion that binds every known server to loopback.
+	bindsAllServers = 2
 )
 
 // state is the content of stateFile. It has the decisions that later runs must keep, so that a

@@ -151,10 +151,6 @@ func (s *server) commandWarnings() (warnings []string) {
 		warnf("the server's command in each %s also has %s: to keep it as written, set verbatim: true in %s",
 			ConfigFile, strings.Join(s.addedFlags, " "), FleetFile)
 	}
-	if s.hasAnyFlag("--disable-log-stats") {
-		warnf("with --disable-log-stats, hangs and aborted responses cannot be detected: " +
-			"remove it from the server's command")
-	}
 	if warning := s.metricsWarning(); warning != "" {
 		warnings = append(warnings, warning)
 	}
@@ -165,7 +161,7 @@ func (s *server) commandWarnings() (warnings []string) {
 	if warning := s.containerWarning(); warning != "" {
 		warnings = append(warnings, warning)
 	}
-	if warning := s.exposureWarning(); warning != "" && !s.AllowExposed {
+	if warning := s.exposureWarning(); warning != "" {
 		warnings = append(warnings, warning)
 	}
 	if strings.Contains(s.line(), "--api-key") && s.APIKeyFile == "" {
@@ -194,20 +190,14 @@ func (s *server) metricsWarning() string {
 	if flag == "" || s.hasAnyFlag(flag) || metricsVariable.MatchString(s.line()) {
 		return ""
 	}
-
-	effect := ""
-	if slices.Contains(s.kind.AbortFlag, flag) {
-		effect = ", and without it an aborted response may pass as complete"
-	}
 	if !s.hidesFlags() {
-		return fmt.Sprintf("hang detection needs %s in the server's command%s", flag, effect)
+		return fmt.Sprintf("hang detection needs %s in the server's command", flag)
 	}
 	// With verbatim, the operator has confirmed the hidden flags.
 	if s.Verbatim {
 		return ""
 	}
-	return fmt.Sprintf("init cannot see the server's flags, but hang detection needs %s%s: %s",
-		flag, effect, confirmAdvice)
+	return fmt.Sprintf("init cannot see the server's flags, but hang detection needs %s: %s", flag, confirmAdvice)
 }
 
 // pasteWarnings lists what a shell would have run, split or expanded. They quote no value, because

@@ -81,8 +81,9 @@ func checkArguments(cmd *cobra.Command) error {
 }
 
 // ReplayAccepted runs the recorded command lines of a program that need no cluster, and fails if
-// one is refused. Each line gets a new directory with the files of its archive, and && separates
-// commands in it. 'hanode run' becomes 'hanode config check'.
+// one is refused, unless it works after a step of the upgrade notes. Each line gets a new
+// directory with the files of its archive, and && separates commands in it.
+// 'hanode run' becomes 'hanode config check'.
 func ReplayAccepted(t *testing.T, program string, run runFunc) {
 	t.Helper()
 	bin := t.TempDir()
@@ -133,7 +134,7 @@ func replay(t *testing.T, line string, run runFunc) {
 			t.Setenv(name, value)
 			words = words[1:]
 		}
-		if code, _, stderr := run(words[1:]...); code != 0 {
+		if code, stderr := runWithUpgradeSteps(t, run, words[1:]); code != 0 {
 			t.Fatalf("the last release accepted this: %s\nexit code %d: %s", line, code, stderr)
 		}
 	}

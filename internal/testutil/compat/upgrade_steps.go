@@ -1,0 +1,69 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package compat
+
+import (
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// maxUpgradeSteps bounds the refusals of one command, such as one for each model of a file.
+const maxUpgradeSteps = 10
+
+// runWithUpgradeSteps runs a command. While it is refused with one of the lines of the upgrade notes,
+// it adds that line and runs it again.
+func runWithUpgradeSteps(t *testing.T, run runFunc, args []string) (code int, stderr string) {
+	t.Helper()
+	for range maxUpgradeSteps {
+		code, _, stderr = run(args...)
+		switch {
+		case code == 0:
+			return code, stderr
+		case strings.Contains(stderr, `"open: true"`):
+			t.Setenv("HANODE_GATE_OPEN", "true")
+		case strings.Contains(stderr, `"unencrypted: true"`):
+			t.Setenv("HANODE_BACKUP_UNENCRYPTED", "true")
+		case strings.Contains(stderr, "add --allow-exposed-server"):
+			args = slices.Insert(args, 1, "--allow-exposed-server")
+		case strings.Contains(stderr, `"allow_exposed: true"`):
+			editRefusedFile(t, stderr, allowExposed)
+		case strings.Contains(stderr, `"backup_to: none"`):
+			editRefusedFile(t, stderr, func(lines []string, _ int) []string { return append(lines, "backup_to: none") })
+		default:
+			return code, stderr
+		}
+	}
+	return code, stderr
+}
+
+// allowExposed adds the key before the command in a line, whose mapping may have either style.
+func allowExposed(lines []string, at int) []string {
+	before, command, _ := strings.Cut(lines[at], "command:")
+	separator := ", "
+	if strings.TrimSpace(before) == "" {
+		separator = "\n" + before
+	}
+	lines[at] = before + "allow_exposed: true" + separator + "command:" + command
+	return lines
+}
+
+var refusedLine = regexp.MustCompile(`(\S*fleet\.yaml): line (\d+):`)
+
+// editRefusedFile changes the file that a refusal names. at is the index of the refused line.
+func editRefusedFile(t *testing.T, refusal string, edit func(lines []string, at int) []string) {
+	t.Helper()
+	match := refusedLine.FindStringSubmatch(refusal)
+	if match == nil {
+		t.Fatalf("the refusal names no line: %s", refusal)
+	}
+	number, err := strconv.Atoi(match[2])
+	must(t, err)
+	text, err := os.ReadFile(match[1])
+	must(t, err)
+	lines := edit(strings.Split(string(text), "\n"), number-1)
+	must(t, os.WriteFile(match[1], []byte(strings.Join(lines, "\n")), 0o600))
+}
