@@ -163,11 +163,7 @@ func TestInit_ExposedServer(t *testing.T) {
 	for args, want := range map[string]string{
 		"--preset vllm -- vllm serve m":                        `[vllm, serve, "m", --host, 127.0.0.1]`,
 		"--preset vllm --allow-exposed-server -- vllm serve m": `[vllm, serve, "m"]`,
-		"--preset vllm --verbatim -- vllm serve m":             "warning: the server listens on all interfaces",
 		"--preset vllm -- /opt/start.sh":                       "warning: init cannot see where the server listens",
-		"-- llama-server --host=::":                            "beyond loopback",
-		"--preset ollama -- OLLAMA_HOST=:11434 ollama serve":   "beyond loopback",
-		"-- docker run -p 8080:8080 image":                     "beyond loopback",
 		"-- server {version}":                                  "warning: {name}",
 	} {
 		inEmptyDir(t)
@@ -175,6 +171,19 @@ func TestInit_ExposedServer(t *testing.T) {
 		if !strings.Contains(out+files["prod/a.test/hanode.yaml"], want) {
 			t.Errorf("%s: want %q in: %s%s", args, want, out, files["prod/a.test/hanode.yaml"])
 		}
+	}
+	for _, args := range []string{
+		"--preset vllm --verbatim -- vllm serve m",
+		"-- llama-server --host=::",
+		"--preset ollama -- OLLAMA_HOST=:11434 ollama serve",
+		"-- docker run -p 8080:8080 image",
+	} {
+		inEmptyDir(t)
+		out, files := runInit(t, exitUsage, firstInit+" "+args)
+		if !strings.Contains(out, "add --allow-exposed-server") || len(files) > 0 {
+			t.Errorf("%s: %d files, and: %s", args, len(files), out)
+		}
+		runInit(t, exitOK, firstInit+" --allow-exposed-server "+args)
 	}
 }
 

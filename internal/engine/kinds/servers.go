@@ -23,6 +23,9 @@ type Kind struct {
 	// Generic is set if the kind may front anything, such as a scheduler. The others are inference
 	// servers, which act only on request and can therefore be fenced at the gate.
 	Generic bool
+	// TextEngine is set if the server is known to do nothing with a prompt but generate text. Only
+	// such a server gets copies of clients' requests.
+	TextEngine bool
 	// OpenAI is set if the server has the OpenAI API at /v1.
 	OpenAI bool
 	// Owners are the values of owned_by in GET /v1/models that identify the server.
@@ -68,8 +71,10 @@ type Init struct {
 	ProbePath string
 	// MetricsFlag enables the counters for hang detection.
 	MetricsFlag string
-	// LoopbackFlag closes a port that is public by default.
-	LoopbackFlag string
+	// LoopbackSettings are the flags or variables that close the ports which are public by default.
+	LoopbackSettings []string
+	// Program takes those flags, and the ones in Ports, if the server has no Launchers.
+	Program string
 	// AbortFlag makes aborted responses visible. It is added, with its value, to a command that has
 	// one of Launchers. Every version in use must take a flag that is added, because init cannot
 	// tell which one the hosts have.
@@ -138,8 +143,6 @@ type PortSettings struct {
 	Metrics string
 	// DefaultMetrics is the port that Metrics changes.
 	DefaultMetrics string
-	// Launcher is the program that takes the flags. It is empty if the settings are variables.
-	Launcher string
 }
 
 const (
@@ -152,6 +155,7 @@ const (
 var table = []Kind{
 	{
 		Name:           "vllm",
+		TextEngine:     true,
 		PagedCache:     true,
 		OpenAI:         true,
 		UsageOnRequest: true,
@@ -161,15 +165,15 @@ var table = []Kind{
 		Capacity:       vllmCapacity,
 		Priority:       vllmPriority,
 		Init: Init{
-			ProbePath:     chatPath,
-			LoopbackFlag:  "--host",
-			Launchers:     []string{"vllm serve", "vllm.entrypoints.openai.api_server"},
-			NameFlags:     []string{"--served-model-name"},
-			Image:         "vllm-openai",
-			MemoryFlag:    "--gpu-memory-utilization",
-			SleepNeeds:    []string{"--enable-sleep-mode", "VLLM_SERVER_DEV_MODE=1"},
-			CacheDir:      "/root/.cache/vllm",
-			CacheVariable: "VLLM_CACHE_ROOT",
+			ProbePath:        chatPath,
+			LoopbackSettings: []string{"--host"},
+			Launchers:        []string{"vllm serve", "vllm.entrypoints.openai.api_server"},
+			NameFlags:        []string{"--served-model-name"},
+			Image:            "vllm-openai",
+			MemoryFlag:       "--gpu-memory-utilization",
+			SleepNeeds:       []string{"--enable-sleep-mode", "VLLM_SERVER_DEV_MODE=1"},
+			CacheDir:         "/root/.cache/vllm",
+			CacheVariable:    "VLLM_CACHE_ROOT",
 			Ranks: RankSettings{
 				Flags: []string{
 					"--distributed-executor-backend", "mp", "--nnodes", "{ranks}", "--node-rank", "{rank}",
@@ -183,6 +187,7 @@ var table = []Kind{
 	},
 	{
 		Name:           "sglang",
+		TextEngine:     true,
 		PagedCache:     true,
 		OpenAI:         true,
 		UsageOnRequest: true,
@@ -215,32 +220,36 @@ var table = []Kind{
 	{
 		Name: "triton", GRPC: GRPCPort{Port: "8001", HTTPPort: "8000", Flag: "--grpc-port"},
 		Init: Init{
-			ProbePath:    oipReadyPath,
-			LoopbackFlag: "--http-address",
+			ProbePath: oipReadyPath,
+			// The metrics follow --http-address.
+			LoopbackSettings: []string{"--http-address", "--grpc-address"},
+			Program:          "tritonserver",
 			Ports: PortSettings{
 				HTTP:           "--http-port",
 				Metrics:        "--metrics-port",
 				DefaultMetrics: "8002",
-				Launcher:       "tritonserver",
 			},
 		},
 	},
 	{
 		Name:           "tgi",
+		TextEngine:     true,
 		PagedCache:     true,
 		OpenAI:         true,
 		UsageOnRequest: true,
 		Capacity:       Capacity{Paths: []string{"/info"}, Read: field("max_concurrent_requests")},
 		Init: Init{
-			ProbePath:     chatPath,
-			LoopbackFlag:  "--hostname",
-			ImagePort:     "80",
-			CacheDir:      "/data",
-			CacheVariable: "HF_HOME",
+			ProbePath:        chatPath,
+			LoopbackSettings: []string{"--hostname"},
+			Program:          "text-generation-launcher",
+			ImagePort:        "80",
+			CacheDir:         "/data",
+			CacheVariable:    "HF_HOME",
 		},
 	},
 	{
 		Name:          "llamacpp",
+		TextEngine:    true,
 		OpenAI:        true,
 		Owners:        []string{"llamacpp"},
 		StoresNothing: true,
@@ -259,6 +268,7 @@ var table = []Kind{
 	},
 	{
 		Name:           "ollama",
+		TextEngine:     true,
 		OpenAI:         true,
 		UsageOnRequest: true,
 		Owners:         []string{"library"},
@@ -275,7 +285,8 @@ var table = []Kind{
 		Name: "mlserver",
 		GRPC: GRPCPort{Port: "8081", HTTPPort: "8080", Flag: "MLSERVER_GRPC_PORT"},
 		Init: Init{
-			ProbePath: oipReadyPath,
+			ProbePath:        oipReadyPath,
+			LoopbackSettings: []string{"MLSERVER_HOST"},
 			Ports: PortSettings{
 				HTTP:           "MLSERVER_HTTP_PORT",
 				Metrics:        "MLSERVER_METRICS_PORT",

@@ -77,7 +77,7 @@ func checkResume(ctx context.Context, kind string, s Server, look Look) (*pb.Res
 	if servesEmbeddings(ctx, s, model) {
 		return nil, nil
 	}
-	support, err := c.probePrefill(ctx, fields)
+	support, err := c.probePrefill(ctx, kinds.Of(kind), fields)
 	if err != nil {
 		return nil, err
 	}
@@ -98,12 +98,12 @@ func servesEmbeddings(ctx context.Context, s Server, model string) bool {
 	return false
 }
 
-func (c *client) probePrefill(ctx context.Context, fields map[string]any) (prefill.Support, error) {
+func (c *client) probePrefill(ctx context.Context, kind kinds.Kind, fields map[string]any) (prefill.Support, error) {
 	encoded, err := json.Marshal(fields)
 	if err != nil {
 		return prefill.Support{}, fmt.Errorf("encode the probe: %w", err)
 	}
-	return prefill.Probe(func(path string, body []byte) (int, []byte, error) {
+	post := func(path string, body []byte) (int, []byte, error) {
 		a, err := c.post(ctx, path, json.RawMessage(body))
 		if err != nil {
 			return 0, nil, err
@@ -112,5 +112,6 @@ func (c *client) probePrefill(ctx context.Context, fields map[string]any) (prefi
 			return 0, nil, ErrKey
 		}
 		return a.status, a.body, nil
-	}, string(encoded))
+	}
+	return prefill.Probe(prefill.RenderOnly(post, kind), string(encoded))
 }

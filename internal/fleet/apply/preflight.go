@@ -70,6 +70,7 @@ func (r *Run) preflight(ctx context.Context) error {
 			r.judgeNetwork(h, found)
 		}
 	}
+	r.checkOpenPorts(found)
 
 	var errs []error
 	for _, text := range slices.Sorted(maps.Keys(found.fatal)) {

@@ -61,7 +61,7 @@ func (r *Run) Do(ctx context.Context) (problems []string, err error) {
 		confirmErr = r.share(ctx)
 	}
 	servingErr := r.awaitServing(ctx, slices.Sorted(maps.Keys(r.Plan.Models))...)
-	return r.status.GetProblems(), cmp.Or(canceled, confirmErr, servingErr, r.deliveryError())
+	return r.status.GetProblems(), cmp.Or(canceled, confirmErr, servingErr, r.deliveryError(), r.openPortError())
 }
 
 // begin does what precedes the changes to the hosts. It takes the lock, records the client keys,

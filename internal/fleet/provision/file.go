@@ -165,6 +165,9 @@ func (f *File) check(root position) error {
 }
 
 func (f *File) checkBackupLocation(root position) error {
+	if input.Keyword(f.BackupTo) == noBackups {
+		f.BackupTo = ""
+	}
 	if f.backsUpToS3() {
 		return nil
 	}
@@ -177,7 +180,7 @@ func (f *File) checkBackupLocation(root position) error {
 	dir := strings.TrimPrefix(f.BackupTo, "file://") + "/"
 	if !strings.HasPrefix(dir, "/") || strings.HasPrefix(dir, dataDir+"/") {
 		return root.key("backup_to").errorf(
-			"use s3://BUCKET/PREFIX, or an absolute path on the hosts outside %s", dataDir)
+			"use s3://BUCKET/PREFIX, or an absolute path on the hosts outside %s, or %s", dataDir, noBackups)
 	}
 	return nil
 }

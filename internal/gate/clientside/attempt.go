@@ -202,6 +202,11 @@ func (g *Gate) beforeSend(call *call, dest target, req *http.Request) *protocol.
 		return failure
 	}
 
+	// The gate may not have known the kind of server when it admitted the request.
+	if failure := call.CheckPath(); failure != nil {
+		return failure
+	}
+
 	// A server that has failed this request must pass a health check before it gets it again.
 	failedInPool := dest.balanced && !call.alternatives.failed[dest].IsZero()
 	lostIt := call.lastLostNode == dest.name(g.cfg.Node)

@@ -6,6 +6,7 @@ import (
 	"net/http"
 
 	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/internal/engine/kinds"
 	"github.com/hastate/hastate/internal/gate/clientside/capability"
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/upstream"
@@ -15,9 +16,14 @@ import (
 // the request's fields that the probe must include.
 func (g *Gate) probeSubject(call *call, dest target, fields string) capability.Subject {
 	node := dest.name(g.cfg.Node)
+	kind := g.cfg.Cluster.Kind(call.Group)
+	if dest.local != nil {
+		kind = kinds.Of(dest.local.Kind) // the group may have several
+	}
 	return capability.Subject{
 		Group:     call.Group,
 		Node:      node,
+		Kind:      kind,
 		Model:     g.cfg.Cluster.Model(call.Group, node),
 		Epoch:     dest.epoch,
 		Remote:    dest.local == nil,

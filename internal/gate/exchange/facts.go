@@ -29,6 +29,9 @@ type Facts struct {
 	// Named is set if the client chose the group.
 	Named bool
 	GRPC  bool
+	// NotInference is why the request must not reach an inference server, if it has passed only because
+	// the kind of its server is not known yet. Otherwise it is empty.
+	NotInference string
 	// RewriteHost is set if the server gets its own address as Host.
 	RewriteHost bool
 	// KeyName names the client's API key if a member has verified that, and is otherwise empty.

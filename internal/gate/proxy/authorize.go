@@ -92,11 +92,29 @@ func (g *Gate) needsKey(h *head, t *target) bool {
 // storeRequests are what a protected route passes to the gate's response store, besides inference.
 var storeRequests, _ = inference.Parse("DELETE:/v1/responses/*", "DELETE:/responses/*", "GET:/responses/**")
 
-// forbidsPath returns why a protected route refuses a request, or "".
+// protects reports whether a route passes only inference requests and listed paths.
+func (g *Gate) protects(route Route) bool {
+	return route.Protect || g.cfg.ProtectInference && g.shared.HasStandardPaths(route.Group)
+}
+
+// noteProtection tells the halves what Settings.ProtectInference means for a client's request.
+func (g *Gate) noteProtection(call *request) {
+	call.Protect = g.protects(call.target.route)
+	if g.cfg.ProtectInference && !call.Protect && g.shared.Cluster.KindName(call.Group) == "" {
+		call.NotInference = g.objectToPath(&call.head, &call.target)
+	}
+}
+
+// forbidsPath returns why a route refuses a request for its path, or "".
 func (g *Gate) forbidsPath(h *head, t *target) string {
-	if !t.route.Protect {
+	if !g.protects(t.route) {
 		return ""
 	}
+	return g.objectToPath(h, t)
+}
+
+// objectToPath returns why a protected route refuses a request, or "".
+func (g *Gate) objectToPath(h *head, t *target) string {
 	method, path := h.method, t.info.ServerPath
 	rules := &g.admission
 

@@ -36,8 +36,11 @@ type Settings struct {
 	Groups map[string]GroupPaths
 	// Resume is the mode for requests that match no route, and for routes that set none.
 	Resume resume.Mode
+	// InferenceResume is the mode of balanced routes and of inference servers, unless Resume or the
+	// route sets one. The default is resume.Auto.
+	InferenceResume resume.Mode
 	// StreamText makes routes with resume.Always deliver plain text at once, even if no server could
-	// continue it. They then buffer only tool calls and constrained output. A fleet sets it.
+	// continue it. They then buffer only tool calls and constrained output.
 	StreamText bool
 	// Warm is Route.Warm for the default route: requests that match no route. Routes do not inherit
 	// it.
@@ -54,6 +57,9 @@ type Settings struct {
 	Responses ResponseLimits
 	// Protect turns on Route.Protect for every route.
 	Protect bool
+	// ProtectInference turns it on for the requests to inference servers, unless their applications
+	// choose their own paths.
+	ProtectInference bool
 	// AllowPaths are more requests that protected routes pass, as "[METHOD:]/path". In the path, *
 	// is one segment and a final ** is one or more.
 	AllowPaths []string
@@ -107,7 +113,7 @@ type Route struct {
 	// Resume says how running inference requests survive the loss of their server.
 	Resume resume.Mode
 	// Warm sends the prompts that the primary has served to its likely successor, to fill that
-	// standby's prefix cache.
+	// standby's prefix cache. It applies only to servers that are known text generation engines.
 	Warm bool
 	// Fallback serves stateless inference while the primary cannot. If it is nil, requests wait for
 	// a primary.

@@ -69,6 +69,7 @@ func (g *Gate) decide(call *request, r *http.Request, search *jobSearch) *protoc
 	if failure != nil {
 		return failure
 	}
+	g.noteProtection(call)
 
 	// The request may pass. Count it, and only then spend memory on the rest of its body.
 	if failure := g.admit(call, r); failure != nil {

@@ -3,6 +3,7 @@
 package proxy
 
 import (
+	"cmp"
 	"net/http"
 	"strconv"
 	"strings"
@@ -80,7 +81,7 @@ func (c *content) inspect() *protocol.Failure {
 	return nil
 }
 
-// defaultResumeMode sets resume.Auto for a repeatable request whose route has no mode, if the route
+// defaultResumeMode sets the mode of a repeatable request whose route has none, if the route
 // is balanced or its group has inference servers. For a member's request, the member resumes.
 func (c *content) defaultResumeMode() {
 	call := c.call
@@ -88,7 +89,7 @@ func (c *content) defaultResumeMode() {
 		return
 	}
 	if call.Balance != "" || c.shared.Cluster.Inference(call.Group) {
-		call.Resume = resume.Auto
+		call.Resume = cmp.Or(c.cfg.InferenceResume, resume.Auto)
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/gate/clientside/fallbackurl"
 	"github.com/hastate/hastate/internal/gate/inference"
 )
@@ -29,9 +30,11 @@ func (s Settings) Validate() error {
 		errs = append(errs, route.validate(i)...)
 	}
 
-	if !s.Resume.Valid() {
-		errs = append(errs,
-			fmt.Errorf("gate: unknown resume mode %q: use auto, always, off, same or any, or leave it out", s.Resume))
+	for _, mode := range []resume.Mode{s.Resume, s.InferenceResume} {
+		if !mode.Valid() {
+			errs = append(errs,
+				fmt.Errorf("gate: unknown resume mode %q: use auto, always, off, same or any, or leave it out", mode))
+		}
 	}
 	for i, prefix := range s.TrustedProxies {
 		if !prefix.IsValid() || prefix.Addr().Is4In6() {
@@ -137,7 +140,7 @@ func (s *Settings) validateOptions() error {
 
 	defaultHasOptions := s.Warm || s.StoreResponses || s.Balance != "" || s.Fallback != nil
 	defaultHasLimits := s.Clients != nil
-	anyProtected := false
+	anyProtected := s.ProtectInference
 	for i, route := range s.allRoutes() {
 		name := fmt.Sprint("route ", i)
 		isDefault := i == len(s.Routes)

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 
+	"github.com/hastate/hastate/internal/engine/kinds"
 	"github.com/hastate/hastate/internal/engine/prefill"
 	"github.com/hastate/hastate/internal/gate/jsonscan"
 	"github.com/hastate/hastate/internal/gate/protocol"
@@ -27,7 +28,8 @@ func (v *Visit) examine(req *http.Request) (*http.Response, *protocol.Failure) {
 	if err != nil {
 		return nil, protocol.Unavailable(err.Error())
 	}
-	support, err := prefill.Probe(gate.Channel(req).Poster(req.Context()), string(fields))
+	post := prefill.RenderOnly(gate.Channel(req).Poster(req.Context()), kinds.Of(v.server.Kind))
+	support, err := prefill.Probe(post, string(fields))
 	if err != nil {
 		return nil, protocol.Unavailable(err.Error())
 	}

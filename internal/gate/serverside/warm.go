@@ -15,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hastate/hastate/internal/engine/kinds"
 	"github.com/hastate/hastate/internal/engine/tracker"
 	"github.com/hastate/hastate/internal/gate/buffer"
 	"github.com/hastate/hastate/internal/gate/protocol"
@@ -53,6 +54,9 @@ func (v *Visit) offerWarming(res *http.Response) {
 	generated := res.StatusCode == http.StatusOK && request.Info.Generates
 	if !request.Warm || !hasTarget || !generated {
 		return
+	}
+	if !kinds.Of(v.server.Kind).TextEngine {
+		return // any other program may act on the copy
 	}
 	if v.server.LoadedModels != nil {
 		return // the other server could unload a model for it
@@ -169,6 +173,9 @@ func (g *Gate) warmInstance(r *http.Request) error {
 		return warm.ErrRefused
 	}
 
+	if !kinds.Of(server.Kind).TextEngine {
+		return warm.ErrRefused // the sender's server may be of another kind
+	}
 	if time.Since(time.Unix(0, server.lastText.Load())) < tracker.ConversationTime && balanced {
 		return warm.ErrRefused // it could displace a conversation of the server's own clients
 	}

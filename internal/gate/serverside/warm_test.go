@@ -10,11 +10,13 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/hastate/hastate/internal/gate/protocol"
 	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // warmedWorld has a client's gate with a warm route, a primary that streams until its client
@@ -36,6 +38,11 @@ var longPrompt = strings.Repeat("ka ", 1000)
 
 func newWarmedWorld(t *testing.T) *warmedWorld {
 	t.Helper()
+	return newWarmedWorldOf(t, "vllm", "vllm")
+}
+
+func newWarmedWorldOf(t *testing.T, primaryKind, standbyKind string) *warmedWorld {
+	t.Helper()
 	w := &warmedWorld{World: gatetest.NewWorld(t), received: make(chan warmingRequest, 8)}
 	w.primary = w.Add("a", http.HandlerFunc(func(out http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
@@ -46,7 +53,7 @@ func newWarmedWorld(t *testing.T) *warmedWorld {
 		out.Header().Set("Content-Type", "text/event-stream")
 		_ = http.NewResponseController(out).Flush()
 		<-r.Context().Done()
-	}))
+	}), func(c *proxy.Config) { c.Instances[0].Kind = primaryKind })
 	w.standby = w.Add("b", http.HandlerFunc(func(out http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
 		if strings.HasSuffix(r.URL.Path, "/embeddings") {
@@ -59,7 +66,10 @@ func newWarmedWorld(t *testing.T) *warmedWorld {
 			out.WriteHeader(status)
 		case <-r.Context().Done():
 		}
-	}), func(c *proxy.Config) { c.Instances[0].Warmed = func() { w.warmed.Add(1) } })
+	}), func(c *proxy.Config) {
+		c.Instances[0].Kind = standbyKind
+		c.Instances[0].Warmed = func() { w.warmed.Add(1) }
+	})
 	w.entry = w.Add("c", nil, func(c *proxy.Config) {
 		c.RewriteHost = true
 		c.Routes = []proxy.Route{{Path: "/warm", StripPath: true, Warm: true}, {Path: "/read", Standbys: true}}
@@ -197,4 +207,17 @@ func TestWarming_ClientCannotReachStandby(t *testing.T) {
 			t.Errorf("got %s, want the primary's 401", res.Status)
 		}
 	})
+}
+
+func TestWarming_OnlyBetweenKnownEngines(t *testing.T) {
+	for _, pair := range [][2]string{{"http", "http"}, {"openai", "openai"}, {"grpc", "vllm"}, {"vllm", "http"}} {
+		synctest.Test(t, func(t *testing.T) {
+			w := newWarmedWorldOf(t, pair[0], pair[1])
+			w.stream(t, "/warm/v1/completions", longPrompt, http.Header{"Authorization": {"Bearer tenant"}})
+			wait.Elapse(time.Second)
+			if len(w.received) != 0 {
+				t.Errorf("%v: the standby got a copy of the request", pair)
+			}
+		})
+	}
 }

@@ -15,10 +15,10 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/backup/autobackup"
 	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/engine/tracker"
+	"github.com/hastate/hastate/node"
 )
 
 const redacted = "REDACTED"
@@ -34,9 +34,11 @@ func Print(w io.Writer, o Options, fromEnvFile []string) error {
 		in := &o.Instances[i]
 		in.Address = resolved.Address
 		in.Fence = string(cfg.FenceOf(resolved))
+		in.Canary.Blind = new(resolved.Attach.Canary.Blind)
 		in.deriveDefaults()
 	}
-	o.deriveDefaults()
+	o.Gate.RewriteHost = new(cfg.Gate.RewriteHost)
+	o.deriveDefaults(cfg.Gate)
 	root, err := withoutSecrets(o)
 	if err != nil {
 		return err
@@ -101,18 +103,18 @@ func withoutSecrets(o Options) (*yaml.Node, error) {
 	return &root, nil
 }
 
-func (o *Options) deriveDefaults() {
+func (o *Options) deriveDefaults(gate node.GateConfig) {
 	o.Advertise = cmp.Or(o.Advertise, o.Listen)
 	if host, port, err := net.SplitHostPort(o.Gate.Listen); err == nil {
 		if host == "" || net.ParseIP(host).IsUnspecified() {
 			host, _, _ = net.SplitHostPort(o.Advertise)
 		}
 		o.Gate.Advertise = cmp.Or(o.Gate.Advertise, net.JoinHostPort(host, port))
-		o.Gate.BufferText = new(o.buffersText())
 		if len(o.Instances) == 1 {
 			o.Gate.Group = cmp.Or(o.Gate.Group, o.Instances[0].Group)
 			if adapter.IsInferencePreset(o.Instances[0].Kind) && len(o.Gate.Routes) == 0 {
-				o.Gate.Resume = cmp.Or(o.Gate.Resume, string(resume.Auto))
+				o.Gate.Resume = cmp.Or(o.Gate.Resume, string(gate.InferenceResume))
+				o.Gate.Protect = new(gate.Protect || gate.ProtectInference)
 			}
 		}
 		o.Gate.Group = cmp.Or(o.Gate.Group, hastate.DefaultGroup)
@@ -132,20 +134,21 @@ func (in *Instance) deriveDefaults() {
 	in.Interval = cmp.Or(in.Interval, adapter.DefaultInterval)
 	in.FailAfter = cmp.Or(in.FailAfter, adapter.DefaultFailAfter)
 	isPlain := in.Kind == adapter.KindHTTP || in.Kind == adapter.KindTCP
-	onlyProbed := isPlain && in.Stall == Stall{} && in.Canary == Canary{}
+	blind := isOn(in.Canary.Blind)
+	onlyProbed := isPlain && in.Stall == Stall{} && !blind && in.Canary == Canary{Blind: in.Canary.Blind}
 	if in.Kind == adapter.KindGRPC || onlyProbed {
 		in.Timeout = cmp.Or(in.Timeout, adapter.DefaultTimeout)
 		return
 	}
 	l := tracker.Limits{
 		Decode: in.Stall.Decode, Prefill: in.Stall.Prefill, Idle: in.Stall.Idle,
-		Canaries: in.Canary.Failures, CanaryEvery: in.Canary.Interval, Blind: in.Canary.Blind || in.Canary.Path != "",
+		Canaries: in.Canary.Failures, CanaryEvery: in.Canary.Interval, Blind: blind || in.Canary.Path != "",
 	}.WithDefaults()
 	in.Timeout = cmp.Or(in.Timeout, adapter.DefaultPresetTimeout)
 	in.Stall = Stall{l.Decode, l.Prefill, l.Idle}
 	in.Canary.Interval = l.CanaryEvery
 	in.Canary.Failures = l.Canaries
-	in.Canary.Blind = l.Blind
+	in.Canary.Blind = new(l.Blind)
 }
 
 var urlUser, urlQuery = regexp.MustCompile(`://[^/?]*@`), regexp.MustCompile(`(://[^?]*\?).*`)

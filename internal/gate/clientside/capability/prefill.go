@@ -15,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hastate/hastate/internal/engine/kinds"
 	"github.com/hastate/hastate/internal/engine/prefill"
 	"github.com/hastate/hastate/internal/gate/dialect"
 	"github.com/hastate/hastate/internal/gate/protocol"
@@ -125,6 +126,7 @@ func (p *Probe) Wait(ctx context.Context) (prefill.Support, error) {
 type Subject struct {
 	Group string
 	Node  string
+	Kind  kinds.Kind
 	// Model is the server's model version.
 	Model string
 	// Epoch is the lease under which the server is the primary, or 0.
@@ -183,7 +185,7 @@ func (s Subject) probe(ctx context.Context, server upstream.Channel) (prefill.Su
 			return *result.Support, nil
 		}
 	}
-	return prefill.Probe(server.Poster(ctx), s.Fields)
+	return prefill.Probe(prefill.RenderOnly(server.Poster(ctx), s.Kind), s.Fields)
 }
 
 // examineRemotely has the gate beside a server run the probe. The result is empty if the response
