@@ -6,6 +6,7 @@ plugins:
     opt: &go_packages
       - module=github.com/hastate/hastate
       - Mhastate/v1/internal.proto=github.com/hastate/hastate/internal/peerpb;peerpb
+      - Mhastate/v1/divergence.proto=github.com/hastate/hastate/internal/peerpb;peerpb
       - Mhastate/v1/app_gate.proto=github.com/hastate/hastate/internal/peerpb;peerpb
   - local: ["go", "tool", "protoc-gen-go-grpc"]
     out: .

@@ -26,6 +26,9 @@ func (m *Machine) ApplyBatch(logs []*raft.Log) []any {
 	out := make([]any, len(logs))
 	for i, l := range logs {
 		out[i] = m.applyLog(l)
+		if l.Type == raft.LogCommand && len(l.Data) == 0 {
+			m.takeCheckpoint(l.Index)
+		}
 	}
 	m.progress.wake()
 	return out

@@ -3,6 +3,8 @@
 package node
 
 import (
+	"errors"
+
 	"github.com/hastate/hastate/internal/base/tasks"
 	"github.com/hastate/hastate/internal/storage/erase"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -10,7 +12,8 @@ import (
 
 // openErasure adds the service and the task behind "hactl session purge".
 func (n *Node) openErasure() *erase.Eraser {
-	eraser := erase.NewEraser(n.dir, n.consensus.CompactTo, n.log)
+	dropOldData := func(index uint64) error { return errors.Join(n.dir.PurgeAside(), n.consensus.CompactTo(index)) }
+	eraser := erase.NewEraser(n.dir, dropOldData, n.log)
 	server := erase.Server{
 		NodeID:  n.cfg.NodeID,
 		Eraser:  eraser,

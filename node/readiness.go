@@ -11,6 +11,9 @@ import (
 
 // Ready says whether this node can serve the API, and why not.
 func (n *Node) Ready() (bool, string) {
+	if err := n.Diverged(); err != nil {
+		return false, err.Error() + ": see 'hactl status'"
+	}
 	if n.storageFailure() != nil {
 		return false, "storage has failed: see 'hactl status' or the log"
 	}
@@ -69,4 +72,4 @@ func (n *Node) shownNew() bool {
 }
 
 // reasonStalled is why this node's instances are no candidates.
-const reasonStalled = "a Raft log write is stalled on its node, or its storage has failed"
+const reasonStalled = "a Raft log write is stalled on its node, or its storage has failed or diverged"

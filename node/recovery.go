@@ -22,6 +22,7 @@ func (n *Node) openRecovery() {
 		Dir:        n.dir,
 		Generation: n.generation,
 		Raft:       n.raft,
+		Diverged:   n.Diverged,
 		Deliver:    n.transport.Deliver,
 		Peers:      n.discovery,
 		Profile:    n.cfg.Profile,

@@ -87,6 +87,7 @@ func (p *peer) appendOnce(ctx context.Context, args *raft.AppendEntriesRequest) 
 	if err != nil {
 		return nil, fmt.Errorf("append to node %s: %w", p.id, err)
 	}
+	in.PrevLogChecksum = p.t.opts.Guard.Checksum(args.PrevLogEntry, args.PrevLogTerm)
 	ctx, cancel := context.WithTimeout(ctx, p.t.opts.AppendTimeout)
 	defer cancel()
 	defer p.awaited(args, func(error) {})() // ctx ends at the same time

@@ -92,6 +92,8 @@ type Options struct {
 	Serving func() bool
 	// Refuse, if set, keeps requests from Raft while it returns an error.
 	Refuse func() error
+	// Guard, if set, checks requests against what this node has applied.
+	Guard Guard
 	// BeforePreVote is called with a candidate's pre-vote request before that goes to Raft, and may
 	// wait, not beyond ctx; nil: nothing is called.
 	BeforePreVote func(ctx context.Context, r *raft.RequestPreVoteRequest)
@@ -118,6 +120,9 @@ func (o Options) withDefaults() Options {
 	}
 	if o.OnClusterID == nil {
 		o.OnClusterID = func(string) error { return nil }
+	}
+	if o.Guard == nil {
+		o.Guard = unguarded{}
 	}
 	if o.Serving == nil {
 		o.Serving = func() bool { return true }

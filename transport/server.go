@@ -61,7 +61,7 @@ func (t *Transport) handOver(ctx context.Context, command any, reader io.Reader)
 func (t *Transport) refusal() error {
 	if t.opts.Refuse != nil {
 		if err := t.opts.Refuse(); err != nil {
-			return status.Error(codes.Unavailable, err.Error())
+			return unavailable(err)
 		}
 	}
 	return nil
@@ -134,9 +134,15 @@ func (s *service) append(ctx context.Context, in *peerpb.AppendEntriesRequest) (
 	if resp := s.t.whileInstalling(from, r); resp != nil {
 		return appendResponseToProto(resp), nil
 	}
+	if err := s.t.opts.Guard.CheckAppend(from, r, in.GetPrevLogChecksum()); err != nil {
+		return nil, unavailable(err)
+	}
 	resp, err := as[*raft.AppendEntriesResponse](s.t.handOver(ctx, r, nil))
 	if err != nil {
 		return nil, err
+	}
+	if resp.Success && !isHeartbeat(r) {
+		s.t.opts.Guard.Matched(r.Term)
 	}
 	return appendResponseToProto(resp), nil
 }
@@ -168,6 +174,9 @@ func (s *service) RequestVote(ctx context.Context, in *peerpb.RequestVoteRequest
 	if err := checkHeader(from, r); err != nil {
 		return nil, err
 	}
+	if err := s.t.opts.Guard.CheckCandidate(from); err != nil {
+		return nil, unavailable(err)
+	}
 	resp, err := as[*raft.RequestVoteResponse](s.t.handOver(ctx, r, nil))
 	if err != nil {
 		return nil, err
@@ -189,6 +198,9 @@ func (s *service) RequestPreVote(
 	}
 	if err := checkHeader(from, r); err != nil {
 		return nil, err
+	}
+	if err := s.t.opts.Guard.CheckCandidate(from); err != nil {
+		return nil, unavailable(err)
 	}
 	if s.t.opts.BeforePreVote != nil {
 		s.t.opts.BeforePreVote(ctx, r)

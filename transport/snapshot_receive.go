@@ -51,6 +51,9 @@ func (s *service) InstallSnapshot(
 	if err := checkHeader(from, r); err != nil {
 		return err
 	}
+	if err := s.t.opts.Guard.CheckSnapshot(from, r); err != nil {
+		return unavailable(err)
+	}
 	reader.left = r.Size
 	// Raft takes the sender of a snapshot for the leader, but stays a candidate if it is one in
 	// this term. If that leader dies before it sends anything else, this node refuses the pre-votes

@@ -18,7 +18,7 @@ import (
 func (a *app) memberCmd() *cobra.Command {
 	return noun("member", "Show and change the nodes of the cluster",
 		a.memberListCmd(), a.memberAddCmd(), a.memberRemoveCmd(), a.memberPromoteCmd(), a.memberDemoteCmd(),
-		a.memberRetireCmd())
+		a.memberRetireCmd(), a.memberRepairCmd())
 }
 
 func (a *app) memberListCmd() *cobra.Command {

@@ -97,6 +97,7 @@ func NewHandler(conn grpc.ClientConnInterface) http.Handler {
 		gw.RegisterDrillServiceHandlerClient(ctx, mux, pb.NewDrillServiceClient(c)),
 		gw.RegisterErasureServiceHandlerClient(ctx, mux, pb.NewErasureServiceClient(c)),
 		gw.RegisterFeatureServiceHandlerClient(ctx, mux, pb.NewFeatureServiceClient(c)),
+		gw.RegisterRepairServiceHandlerClient(ctx, mux, pb.NewRepairServiceClient(c)),
 		gw.RegisterGroupServiceHandlerClient(ctx, mux, pb.NewGroupServiceClient(c)),
 		gw.RegisterModelServiceHandlerClient(ctx, mux, pb.NewModelServiceClient(c)),
 		gw.RegisterRecoveryServiceHandlerClient(ctx, mux, pb.NewRecoveryServiceClient(c)),

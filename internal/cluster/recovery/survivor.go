@@ -50,6 +50,8 @@ type Node struct {
 	Dir        *datadir.Dir
 	Generation *Generation
 	Raft       *raft.Raft
+	// Diverged, if set, returns an error once this node's state must not be used.
+	Diverged func() error
 	// Deliver hands a request to this node's Raft, as if a leader had sent it.
 	Deliver func(ctx context.Context, request any, body io.Reader) (any, error)
 	Peers   Peers
@@ -80,6 +82,9 @@ func (n *Node) Inspect(ctx context.Context, req *pb.InspectRequest) (*pb.Inspect
 			Maximum: datadir.MaxAddresses,
 			Actual:  uint64(len(req.GetProbe())),
 		}
+	}
+	if n.Diverged != nil && n.Diverged() != nil {
+		return nil, fmt.Errorf("%w: %w", hastate.ErrPrecondition, n.Diverged())
 	}
 	me := n.Peers.Introduce()
 	resp := &pb.InspectResponse{ClusterId: me.GetClusterId(), BootId: me.GetBootId(), Conflict: n.Peers.Conflict()}
