@@ -191,6 +191,8 @@ type Machine struct {
 	decoded sync.Map
 	// lastConfiguration is the latest result of Configuration.
 	lastConfiguration atomic.Pointer[decodedConfiguration]
+	// checkpoint is the one that is expected, or nil.
+	checkpoint atomic.Pointer[Checkpoint]
 	// behind is what Behind says.
 	behind atomic.Bool
 	// fileView is for those who hold mu for reading. viewing is held by the one who makes it.
@@ -322,6 +324,9 @@ func (m *Machine) Close() error {
 		m.progress.wake()
 		m.ring.close()
 		err := m.flush()
+		if errors.Is(err, ErrDiverged) {
+			err = nil // the log has what was not flushed
+		}
 		m.tasks.Wait()
 		m.flushing.Lock()
 		defer m.flushing.Unlock()

@@ -22,7 +22,7 @@ func (n *Node) openMetrics() {
 	}
 	outages := clustermetrics.NewOutages(n.machine, n.services.RunOut, n.shownNew)
 	n.httpServer.Registry.MustRegister(slices.Concat(
-		[]prometheus.Collector{status}, outages.Collectors(), clustermetrics.Storage(n.dir),
+		[]prometheus.Collector{status, n.divergedMetric()}, outages.Collectors(), clustermetrics.Storage(n.dir),
 		n.grpcServer.Collectors())...)
 	if n.httpListener != nil {
 		n.tasks.Add(tasks.NodeOptional, "measure outages", outages.Run)

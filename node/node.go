@@ -66,6 +66,7 @@ type Node struct {
 	discovery  *discovery.Discovery
 	generation *recovery.Generation
 	recovery   *recovery.Node
+	checks     stateChecks
 	// machine, raft and transport belong to dir and consensus.
 	machine   *fsm.Machine
 	raft      *raft.Raft
@@ -169,7 +170,7 @@ func Open(cfg Config) (*Node, error) {
 	}
 	n.reloadWanted = make(chan struct{}, 1)
 	for _, step := range []func() error{
-		n.openData, n.openGeneration, n.bind, n.refuseOlderMembers,
+		n.finishRepair, n.openData, n.openGeneration, n.openGuard, n.bind, n.refuseOlderMembers,
 		n.openRaft, n.openFailsafe, n.openServices, n.openProbes, n.addTasks,
 	} {
 		if err := step(); err != nil {

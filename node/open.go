@@ -97,6 +97,7 @@ func (n *Node) openRaft() (err error) {
 			),
 			AllowPlaintext: c.AllowPlaintext,
 			Fault:          c.Faults.Network,
+			Guard:          n.checks.guard,
 		},
 		Stalled:        func(what string, d time.Duration) error { return &StalledError{What: what, For: d} },
 		BeforeLeading:  n.ensureCluster,
@@ -113,6 +114,8 @@ func (n *Node) openRaft() (err error) {
 	n.raft = n.consensus.Raft
 	n.transport = n.consensus.Transport
 	n.discovery.Bind(n.raft, n.transport)
+	n.checks.guard.Raft = n.raft
+	n.checks.guard.Conn = n.transport.Conn
 	return nil
 }
 
@@ -211,7 +214,7 @@ func (n *Node) openServices() error {
 		CheckPeer:       n.checkPeer,
 		CheckGeneration: n.generation.CheckIncoming,
 		CheckRestored:   n.discovery.CheckRestored,
-		CheckMember:     n.checkServesAPI,
+		CheckMember:     n.checkServesStore,
 		Policy:          n.machine,
 		Raft:            n.raft,
 		Certificate:     n.cfg.nodeCertificate,
@@ -219,7 +222,9 @@ func (n *Node) openServices() error {
 	})
 	n.transport.Register(n.grpcServer)
 	n.services.Register(n.grpcServer)
-	if err := n.openBackups(archives, n.openErasure().Erased); err != nil {
+	erased := n.openErasure().Erased
+	n.openComparisons(erased)
+	if err := n.openBackups(archives, erased); err != nil {
 		return err
 	}
 	pb.RegisterLeaseServiceServer(n.grpcServer, leaseServer{n: n})
@@ -307,7 +312,7 @@ func (n *Node) openProposals() error {
 		Raft:    n.raft,
 		Peers:   n.transport,
 		Leader:  leader,
-		State:   n.machine,
+		State:   n.checks.guard,
 		Address: n.discovery.AddressOf,
 	})
 	if err != nil {

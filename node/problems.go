@@ -20,7 +20,7 @@ func (n *Node) Problems() []string { return problem.Lines(n.problems()) }
 func (n *Node) problems() []problem.Problem {
 	// That no leader is known, or that the node is behind, the status says by itself.
 	problems := slices.Concat(
-		n.storageProblems(), n.discovery.Problems(), n.gateAddressProblems(n.discovery.Peers()),
+		n.stateProblems(), n.discovery.Problems(), n.gateAddressProblems(n.discovery.Peers()),
 		n.recovery.Problems(), n.routes.Problems(), n.gate.Problems(), n.promotionProblems(),
 		n.taskProblems(), n.backups.Problems(), n.crashProblems(), n.weightsProblems(),
 		withCode(problem.DataDirectoryMissing, n.dir.Problem()), n.revocationProblems(), n.removedHosts.problems(),

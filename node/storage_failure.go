@@ -38,6 +38,9 @@ func (n *Node) outliveStorage(ctx context.Context) error {
 			return err
 		}
 	}
+	if n.Diverged() != nil {
+		return nil // it waits for a repair
+	}
 	failure := n.storageFailure()
 	n.log.Error("storage has failed: this node takes no part in Raft until "+rejoinsWhen(failure)+
 		"; its gate and model servers keep running",

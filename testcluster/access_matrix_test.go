@@ -76,6 +76,12 @@ var mayCall = map[string]string{
 	"hastate.v1.DrillService/StartDrill": "node admin legacy",
 	"hastate.v1.DrillService/GetDrill":   "node admin operator reader legacy",
 
+	"hastate.v1.RepairService/RepairMember": "node admin legacy",
+
+	"hastate.v1.DivergenceService/RequestComparison": "node",
+	"hastate.v1.DivergenceService/Compare":           "node",
+	"hastate.v1.DivergenceService/ResetState":        "node",
+
 	"hastate.v1.ErasureService/PurgeSessions": "node admin operator legacy",
 	"hastate.v1.ErasureService/GetErasure":    "node admin operator legacy",
 

@@ -192,6 +192,12 @@ groups:
         annotations:
           summary: "Raft log writes are slow at {{ $labels.instance }} in {{ $labels.hastate_cluster }}."
           runbook_url: https://github.com/hastate/hastate/blob/main/docs/monitoring.md#hosts
+      - alert: HastateStateDiverged
+        expr: hastate_state_diverged == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The state of {{ $labels.instance }} has diverged from that of {{ $labels.hastate_cluster }}."
+          runbook_url: https://github.com/hastate/hastate/blob/main/docs/monitoring.md#hosts
       - alert: HastateProcessPaused
         expr: increase(hastate_standstills_total[10m]) > 0
         labels: {severity: warning}

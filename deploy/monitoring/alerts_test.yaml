@@ -288,6 +288,8 @@ tests:
       - {series: 'hastate_log_slow_writes_total{hastate_cluster="b", instance="b1"}', values: 0x4 1x16}
       - {series: 'hastate_log_stalled_seconds{hastate_cluster="b", instance="b1"}', values: 0x4 2 0x15}
       - {series: 'hastate_standstills_total{hastate_cluster="a", instance="a1"}', values: 0x10 1x10}
+      - {series: 'hastate_state_diverged{hastate_cluster="a", instance="a1"}', values: 0x20}
+      - {series: 'hastate_state_diverged{hastate_cluster="a", instance="a2"}', values: 0x10 1x10}
       - {series: 'hastate_certificate_expires_seconds{hastate_cluster="a", instance="a1", file="soon"}', values: 500000x20}
       - {series: 'hastate_certificate_expires_seconds{hastate_cluster="a", instance="a1", file="later"}', values: 700000x20}
       - {series: 'hastate_certificate_expiring{hastate_cluster="a", instance="a1", file="soon"}', values: 1x20}
@@ -303,6 +305,7 @@ tests:
           - {labels: '{alertname="HastateSlowDisk", hastate_cluster="a", instance="a1"}', value: 1}
           - {labels: '{alertname="HastateSlowDisk", hastate_cluster="a", instance="a2"}', value: 1}
           - {labels: '{alertname="HastateSlowDisk", hastate_cluster="a", instance="a4"}', value: 1}
+          - {labels: '{alertname="HastateStateDiverged", hastate_cluster="a", instance="a2"}', value: 1}
           - {labels: '{alertname="HastateProcessPaused", hastate_cluster="a", instance="a1"}', value: 1}
           - {labels: '{alertname="HastateCertificateExpiring", hastate_cluster="a", instance="a1", file="soon"}', value: 1}
           - {labels: '{alertname="HastateCertificateExpiring", hastate_cluster="a", instance="a1", file="month"}', value: 1}

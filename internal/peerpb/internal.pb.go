@@ -240,8 +240,10 @@ type AppendEntriesRequest struct {
 	PrevLogTerm       uint64                 `protobuf:"varint,5,opt,name=prev_log_term,json=prevLogTerm,proto3" json:"prev_log_term,omitempty"`
 	Entries           []*RaftLog             `protobuf:"bytes,6,rep,name=entries,proto3" json:"entries,omitempty"`
 	LeaderCommitIndex uint64                 `protobuf:"varint,7,opt,name=leader_commit_index,json=leaderCommitIndex,proto3" json:"leader_commit_index,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// Identifies the content of the previous entry. 0: unknown, as in a pipeline.
+	PrevLogChecksum uint64 `protobuf:"varint,8,opt,name=prev_log_checksum,json=prevLogChecksum,proto3" json:"prev_log_checksum,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *AppendEntriesRequest) Reset() {
@@ -319,6 +321,13 @@ func (x *AppendEntriesRequest) GetEntries() []*RaftLog {
 func (x *AppendEntriesRequest) GetLeaderCommitIndex() uint64 {
 	if x != nil {
 		return x.LeaderCommitIndex
+	}
+	return 0
+}
+
+func (x *AppendEntriesRequest) GetPrevLogChecksum() uint64 {
+	if x != nil {
+		return x.PrevLogChecksum
 	}
 	return 0
 }
@@ -3842,7 +3851,7 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\n" +
 	"extensions\x18\x05 \x01(\fR\n" +
 	"extensions\x12-\n" +
-	"\x13appended_at_unix_ns\x18\x06 \x01(\x03R\x10appendedAtUnixNs\"\x9b\x02\n" +
+	"\x13appended_at_unix_ns\x18\x06 \x01(\x03R\x10appendedAtUnixNs\"\xc7\x02\n" +
 	"\x14AppendEntriesRequest\x12.\n" +
 	"\x06header\x18\x01 \x01(\v2\x16.hastate.v1.RaftHeaderR\x06header\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x16\n" +
@@ -3850,7 +3859,8 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x0eprev_log_entry\x18\x04 \x01(\x04R\fprevLogEntry\x12\"\n" +
 	"\rprev_log_term\x18\x05 \x01(\x04R\vprevLogTerm\x12-\n" +
 	"\aentries\x18\x06 \x03(\v2\x13.hastate.v1.RaftLogR\aentries\x12.\n" +
-	"\x13leader_commit_index\x18\a \x01(\x04R\x11leaderCommitIndex\"\xba\x01\n" +
+	"\x13leader_commit_index\x18\a \x01(\x04R\x11leaderCommitIndex\x12*\n" +
+	"\x11prev_log_checksum\x18\b \x01(\x04R\x0fprevLogChecksum\"\xba\x01\n" +
 	"\x15AppendEntriesResponse\x12.\n" +
 	"\x06header\x18\x01 \x01(\v2\x16.hastate.v1.RaftHeaderR\x06header\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x19\n" +

@@ -11,6 +11,7 @@ http:
     - {selector: hastate.v1.ClusterService.RemoveMember, delete: "/v1/members/{node_id}"}
     - {selector: hastate.v1.ClusterService.PromoteMember, post: "/v1/members/{node_id}/promote", body: "*"}
     - {selector: hastate.v1.ClusterService.DemoteMember, post: "/v1/members/{node_id}/demote", body: "*"}
+    - {selector: hastate.v1.RepairService.RepairMember, post: "/v1/members/{node_id}/repair", body: "*"}
     - {selector: hastate.v1.ClusterService.TransferLeadership, post: "/v1/leader/transfer", body: "*"}
     - {selector: hastate.v1.FeatureService.UpgradeCluster, post: "/v1/upgrade", body: "*"}
 

@@ -79,6 +79,7 @@ var methods = []Method{
 	write(pb.ClusterService_RemoveMember_FullMethodName, auth.Admin).within(MoveDeadline),
 	write(pb.ClusterService_PromoteMember_FullMethodName, auth.Admin),
 	write(pb.ClusterService_DemoteMember_FullMethodName, auth.Admin),
+	write(pb.RepairService_RepairMember_FullMethodName, auth.Admin).within(MoveDeadline),
 	write(pb.ClusterService_TransferLeadership_FullMethodName, auth.Admin),
 	read(pb.ClusterService_SaveSnapshot_FullMethodName, auth.Admin).transfer(),
 	write(pb.ClusterService_RestoreSnapshot_FullMethodName, auth.Admin).transfer(),
@@ -170,6 +171,15 @@ var methods = []Method{
 	{Name: peerpb.RankService_OrderRank_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
 	{Name: peerpb.PeerService_CancelDrain_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
 	{Name: peerpb.PeerService_Forward_FullMethodName, Audience: Peer, Mutates: true},
+
+	{Name: peerpb.DivergenceService_RequestComparison_FullMethodName, Audience: Peer, Deadline: DefaultDeadline},
+	{Name: peerpb.DivergenceService_Compare_FullMethodName, Audience: Peer, Deadline: archiveDeadline, Mutates: true},
+	{
+		Name:     peerpb.DivergenceService_ResetState_FullMethodName,
+		Audience: Peer,
+		Deadline: DefaultDeadline,
+		Mutates:  true,
+	},
 
 	{Name: pb.LeaseService_Promise_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
 	{Name: pb.LeaseService_DescribeNode_FullMethodName, Audience: Peer, Deadline: DefaultDeadline},

@@ -35,6 +35,8 @@ const (
 	ForeignNode        Code = "foreign-node"
 	FormerMember       Code = "former-member"
 	NodeSuspended      Code = "node-suspended"
+	StateDiverged      Code = "state-diverged"
+	StateDisputed      Code = "state-disputed"
 	NodeNotJoined      Code = "node-not-joined"
 	RecoveryUnfinished Code = "recovery-unfinished"
 	NodeUnreachable    Code = "node-unreachable"
@@ -135,7 +137,7 @@ type kind struct {
 // Causes that many problems share.
 var (
 	diskTrouble   = []Code{DiskFull, DiskFailed, DiskStalled, DiskSlow}
-	nodeTrouble   = and(diskTrouble, HostUnreachable, NodeUnreachable, LinkCut, NodeSuspended)
+	nodeTrouble   = and(diskTrouble, HostUnreachable, NodeUnreachable, LinkCut, NodeSuspended, StateDiverged)
 	serverLost    = []Code{HostUnreachable, NodeUnreachable, ServerDoesNotExit, ServerCrashLoop}
 	serverTrouble = and(serverLost,
 		ServerWrongAnswers, ServerStalled, ServerUnresponsive, ServerErrors, ServerSlow, ServerNotReady)
@@ -163,9 +165,11 @@ var catalog = []kind{
 	{code: ForeignNode, scope: perItem},
 	{code: FormerMember, scope: perItem},
 	{code: NodeSuspended},
+	{code: StateDiverged},
+	{code: StateDisputed, scope: perItem},
 	{code: NodeNotJoined},
 	{code: RecoveryUnfinished, scope: perCluster},
-	{code: NodeUnreachable, follows: and(diskTrouble, CertificateRevoked, NodeSuspended, NodeNotJoined)},
+	{code: NodeUnreachable, follows: and(diskTrouble, CertificateRevoked, NodeSuspended, StateDiverged, NodeNotJoined)},
 	{code: NodeTimeout, follows: diskTrouble},
 	{code: NoLeader, scope: perCluster},
 	{code: NodeBehind, follows: nodeTrouble},
