@@ -111,10 +111,9 @@ func (n *Node) spaceProblems() (problems []problem.Problem) {
 // spaceAdvice suggests deleting sessions only if that can be enough.
 func spaceAdvice(space datadir.Space) string {
 	const freeUp = "free up space on that disk, outside the data directory, or enlarge it"
-	empty := datadir.Space{Free: space.Available() + space.State, Margin: space.Margin}
-	if empty.Level() >= min(space.Level(), datadir.Short) {
+	excess, isEnough := space.Excess()
+	if !isEnough {
 		return freeUp
 	}
-	return fmt.Sprintf("delete at least a tenth of the store's %d MiB of sessions (see 'hactl group list'), or %s",
-		space.State>>20+1, freeUp)
+	return fmt.Sprintf("delete %d MiB of sessions (see 'hactl group list'), or %s", excess>>20+1, freeUp)
 }

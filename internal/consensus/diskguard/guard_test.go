@@ -110,6 +110,7 @@ func TestAllowedAt(t *testing.T) {
 		"delete with a marker":   {cmd: batch(remove("old"), put("", "new", 1050)), short: true, critical: true},
 		"lock of hactl apply":    {cmd: batch(put(auth.FleetGroup, "lock", 99)), short: true, critical: true},
 		"known model version":    {cmd: register("1"), short: true, critical: true},
+		"renewal":                {cmd: &pb.Command{Op: &pb.Command_Renew{Renew: &pb.RenewBatch{}}}, short: true, critical: true},
 		"audit entry":            {cmd: &pb.Command{Op: &pb.Command_AppendAudit{}}, short: true, critical: true},
 	} {
 		short := allowedAt(datadir.Short, c.cmd, stored{})

@@ -39,7 +39,7 @@ func (d *Dir) Reclaim(ctx context.Context) error {
 		overhead = min(overhead, before.File-before.Sessions)
 		gain := before.File - before.Sessions - overhead
 		isWorthIt := gain >= max(before.File/reclaimShare, minReclaimBytes)
-		copyFits := space.Free > before.Sessions+overhead+space.Free/4
+		copyFits := before.Sessions+overhead <= space.maxCopy()
 		if !isWorthIt || !copyFits {
 			continue
 		}

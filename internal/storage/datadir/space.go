@@ -62,6 +62,20 @@ func (s Space) Level() Level {
 	return Ample
 }
 
+// Excess is how much of the state has to be deleted for the store to grow again, or for a low disk
+// to have ample space. isEnough is false if not even deleting all of it would do that.
+func (s Space) Excess() (bytes int64, isEnough bool) {
+	keep := s.MaxState()
+	if s.Level() == Low {
+		keep = (s.Available() + s.State - 2*s.Margin) / 4
+	}
+	keep = min(keep, s.maxCopy())
+	return max(s.State-keep, s.State/reclaimShare, minReclaimBytes), keep > 0 && s.State > minReclaimBytes
+}
+
+// maxCopy is the largest state that there is room to rewrite.
+func (s Space) maxCopy() int64 { return s.Free / 4 * 3 }
+
 // Budget is how many bytes can be written before the disk has to be measured again. A byte takes up
 // to four: one in the log, one in the state and two of the reserve. Half of the room is left for
 // writes that the measurement has missed.

@@ -30,3 +30,19 @@ func TestSpace_Level(t *testing.T) {
 		}
 	}
 }
+
+func TestSpace_ExcessIsAdviceThatWorks(t *testing.T) {
+	const mib = 1 << 20
+	for free := int64(0); free < 1000*mib; free += 7 * mib {
+		before := Space{Free: free, State: 200 * mib, Margin: 256 * mib}
+		excess, isEnough := before.Excess()
+		if isEnough != (free+before.State > before.Margin) {
+			t.Errorf("%+v: deleting is enough: %v", before, isEnough)
+		}
+		after := Space{Free: free + excess, State: before.State - excess, Margin: before.Margin}
+		isBetter := after.Level() < min(before.Level(), Short)
+		if isEnough && (!isBetter || after.State > before.maxCopy()) {
+			t.Errorf("%+v is at level %d after deleting %d MiB", before, after.Level(), excess/mib)
+		}
+	}
+}
