@@ -36,6 +36,10 @@ func (r *Run) refuseOlderPackage() error {
 		if err := provision.CheckRelease("the package "+p.name, p.version); err != nil {
 			return Error{Cause: err, Advice: "nothing was done: a rollback can go back only to that release"}
 		}
+		level := r.status.GetFeatureLevels().GetCluster()
+		if err := provision.CheckRollback("the package "+p.name, p.version, level); err != nil {
+			return Error{Cause: err, Advice: "nothing was done: to go back, start a new cluster from an earlier backup"}
+		}
 	}
 	for _, h := range r.hosts {
 		if err := h.checkRelease(); err != nil && h.pkg == nil {

@@ -78,3 +78,22 @@ func TestOlderRelease_InAPackage(t *testing.T) {
 		}
 	})
 }
+
+func TestOlderRelease_BelowTheFeatureLevel(t *testing.T) {
+	for _, test := range []struct {
+		name    string
+		level   uint32
+		refused bool
+	}{
+		{"hastate_0.7.0_linux_amd64.deb", feature.Level4, false},
+		{"hastate_0.7.0_linux_amd64.deb", feature.Level5, true},
+		{"hastate_0.7.0~devel_linux_amd64.deb", feature.Level5, false},
+		{"hastate-0.8.0-1.x86_64.rpm", feature.Level5, false},
+	} {
+		r := &Run{status: &pb.StatusResponse{FeatureLevels: &pb.FeatureLevels{Cluster: test.level}}}
+		r.Packages = []*Package{newPackage(test.name, nil)}
+		if err := r.refuseOlderPackage(); (err != nil) != test.refused {
+			t.Errorf("%+v: %v", test, err)
+		}
+	}
+}

@@ -13,6 +13,9 @@ import (
 // Baseline is the level that every peer must support. A cluster raises itself to it.
 const Baseline = Level4
 
+// baselineMinor is that of the release 0.7, whose highest level is Baseline.
+const baselineMinor = 7
+
 // Shared returns the level of a new cluster whose founders support levels a and b. It is Baseline
 // if one is not known.
 func Shared(a, b uint32) uint32 { return max(Baseline, min(a, b)) }
@@ -48,11 +51,26 @@ func CheckMembers(status *pb.StatusResponse) error {
 // v1.2.3-devel counts as the release that it names, and any other passes.
 func CheckVersion(who, version string) error {
 	version, _, _ = strings.Cut(version, "-devel")
-	var minor, patch int
-	_, err := fmt.Sscanf(strings.TrimPrefix(version, "v")+"\n", "0.%d.%d\n", &minor, &patch)
-	isRelease := err == nil
-	if isRelease && minor > 0 && minor < 7 {
+	if minor := minorOf(version); minor > 0 && minor < baselineMinor {
 		return RefuseOlder(who)
 	}
 	return nil
+}
+
+// CheckRollback refuses a release that cannot run in a cluster which has left Baseline. Any other
+// version passes.
+func CheckRollback(who, version string, cluster uint32) error {
+	if cluster > Baseline && minorOf(version) == baselineMinor {
+		return fmt.Errorf("%s supports only feature level %d, but the cluster is at level %d", who, Baseline, cluster)
+	}
+	return nil
+}
+
+// minorOf returns N for a release 0.N.x, and otherwise 0.
+func minorOf(version string) int {
+	var minor, patch int
+	if _, err := fmt.Sscanf(strings.TrimPrefix(version, "v")+"\n", "0.%d.%d\n", &minor, &patch); err != nil {
+		return 0
+	}
+	return minor
 }
