@@ -84,14 +84,14 @@ func checkQuery(ctx context.Context, req any) error {
 // hasField reports whether a dotted path names a field, in either spelling. An entry of a map is
 // written as labels[name].
 func hasField(message protoreflect.MessageDescriptor, path string) bool {
-	path, _, entry := strings.Cut(path, "[")
+	path, key, entry := strings.Cut(path, "[")
 	name, rest, nested := strings.Cut(path, ".")
 	field := message.Fields().ByTextName(name)
 	if field == nil {
 		field = message.Fields().ByJSONName(name)
 	}
 	if entry {
-		return field != nil && field.IsMap() && !nested
+		return field != nil && field.IsMap() && !nested && strings.HasSuffix(key, "]") && !strings.Contains(key, "[")
 	}
 	return field != nil && (!nested || field.Message() != nil && hasField(field.Message(), rest))
 }

@@ -57,7 +57,7 @@ func TestFound(t *testing.T) {
 			"found c1 level=4 roles=true",
 			0,
 		},
-		"an existing cluster":  {func(w *world) { w.unborn = false }, "", 0},
+		"an existing cluster": {func(w *world) { w.unborn = false }, "", 0},
 		"a founder without role": {
 			func(w *world) { w.at[addr("n3")].RoleCertificate = false },
 			"found c1 level=5 roles=false",
