@@ -57,6 +57,8 @@ const (
 
 	// MaxBatchOps bounds the operations of one SessionService.Batch.
 	MaxBatchOps = 256
+	// MaxBatchBytes bounds their encoded size, so that they fit into one log entry.
+	MaxBatchBytes = MaxEntryBytes - 32
 	// MaxPurgeSelectors bounds the selectors of one ErasureService.PurgeSessions.
 	MaxPurgeSelectors = 10_000
 	// MaxEntryCommands and MaxEntryBytes bound one log entry.

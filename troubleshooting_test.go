@@ -58,13 +58,26 @@ func TestTroubleshootingHasEachProblemCode(t *testing.T) {
 }
 
 // productStrings returns the string expressions of the code that users run.
-func productStrings(t *testing.T) []string {
+func productStrings(t *testing.T) (all []string) {
+	t.Helper()
+	for _, file := range productFiles(t) {
+		for node := range ast.Preorder(file) {
+			if text := stringOf(node); strings.Trim(text, "…") != "" {
+				all = append(all, text)
+			}
+		}
+	}
+	return all
+}
+
+// productFiles returns the code that users run, by path.
+func productFiles(t *testing.T) map[string]*ast.File {
 	t.Helper()
 	notProduct := []string{
 		".git", "bench", "bin", "dist", "examples", "gatetest", "node_modules", "proto", "testcluster", "testdata",
 		"testutil",
 	}
-	var all []string
+	all := map[string]*ast.File{}
 	err := filepath.WalkDir(".", func(path string, entry fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
@@ -74,16 +87,8 @@ func productStrings(t *testing.T) []string {
 		case !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go"):
 			return nil
 		}
-		file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.SkipObjectResolution)
-		if err != nil {
-			return err
-		}
-		for node := range ast.Preorder(file) {
-			if text := stringOf(node); strings.Trim(text, "…") != "" {
-				all = append(all, text)
-			}
-		}
-		return nil
+		all[path], err = parser.ParseFile(token.NewFileSet(), path, nil, parser.SkipObjectResolution)
+		return err
 	})
 	if err != nil {
 		t.Fatal(err)

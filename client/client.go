@@ -93,7 +93,7 @@ func (o *Options) validate() error {
 	}
 	if len(o.Name) > hastate.MaxTextBytes {
 		return &hastate.LimitError{
-			Limit:   "client name bytes",
+			Limit:   "bytes of name",
 			Maximum: hastate.MaxTextBytes,
 			Actual:  uint64(len(o.Name)),
 		}
@@ -248,7 +248,7 @@ func checkGroup(group string) (string, error) {
 	}
 	if len(group) > hastate.MaxNameBytes {
 		return "", &hastate.LimitError{
-			Limit:   "group name bytes",
+			Limit:   "bytes of group",
 			Maximum: hastate.MaxNameBytes,
 			Actual:  uint64(len(group)),
 		}

@@ -28,7 +28,7 @@ func (s *Sessions) encode(ops []*pb.SessionOp) ([]byte, error) {
 	}
 	if len(ops) > hastate.MaxBatchOps {
 		return nil, &hastate.LimitError{
-			Limit:   "batch operations",
+			Limit:   "operations of a batch",
 			Maximum: hastate.MaxBatchOps,
 			Actual:  uint64(len(ops)),
 		}
@@ -46,8 +46,8 @@ func (s *Sessions) encode(ops []*pb.SessionOp) ([]byte, error) {
 		}
 		size += len(out) - before
 	}
-	if size > hastate.MaxEntryBytes {
-		return nil, &hastate.LimitError{Limit: "batch bytes", Maximum: hastate.MaxEntryBytes, Actual: uint64(size)}
+	if size > hastate.MaxBatchBytes {
+		return nil, &hastate.LimitError{Limit: "bytes of a batch", Maximum: hastate.MaxBatchBytes, Actual: uint64(size)}
 	}
 	return out, nil
 }

@@ -53,7 +53,11 @@ func local(addr net.Addr) bool {
 // checkEndpoint checks the form of an endpoint: host:port, or a gRPC target.
 func checkEndpoint(endpoint string) error {
 	if len(endpoint) > hastate.MaxURIBytes {
-		return &hastate.LimitError{Limit: "endpoint bytes", Maximum: hastate.MaxURIBytes, Actual: uint64(len(endpoint))}
+		return &hastate.LimitError{
+			Limit:   "bytes of address",
+			Maximum: hastate.MaxURIBytes,
+			Actual:  uint64(len(endpoint)),
+		}
 	}
 	if isTarget(endpoint) {
 		return nil

@@ -112,7 +112,7 @@ func checkPrefix(prefix string) error {
 	}
 	if len(prefix) > hastate.MaxSessionIDBytes {
 		return &hastate.LimitError{
-			Limit:   "prefix bytes",
+			Limit:   "bytes of prefix",
 			Maximum: hastate.MaxSessionIDBytes,
 			Actual:  uint64(len(prefix)),
 		}

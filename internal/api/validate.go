@@ -40,7 +40,7 @@ func checkText(field, v string, maximum int) error { return state.CheckText(fiel
 
 func checkName(field, v string, maximum int) error { return state.CheckName(field, v, maximum) }
 
-func checkNodeID(v string) error { return checkName("node_id", v, hastate.MaxNameBytes) }
+func checkNodeID(v string) error { return checkName("node id", v, hastate.MaxNameBytes) }
 
 // groupName is the name of a group as asked for: the default group if it is
 // empty.
@@ -112,10 +112,7 @@ func checkOp(op *pb.SessionOp) (group string, epoch uint64, err error) {
 		if err != nil {
 			return "", 0, err
 		}
-		if n := len(a.GetData()); n > hastate.MaxSessionValueBytes {
-			err = &hastate.LimitError{Limit: "bytes of data", Maximum: hastate.MaxSessionValueBytes, Actual: uint64(n)}
-		}
-		return a.GetGroup(), a.GetEpoch(), first(err, checkSessionID(a.GetId()),
+		return a.GetGroup(), a.GetEpoch(), first(checkValue(a.GetData()), checkSessionID(a.GetId()),
 			checkText("owner", a.GetOwner(), hastate.MaxTextBytes), state.CheckLabels(a.GetLabels()))
 	case *pb.SessionOp_Delete:
 		o.Delete.Request = nil
@@ -130,6 +127,18 @@ func checkOp(op *pb.SessionOp) (group string, epoch uint64, err error) {
 }
 
 func checkSessionID(id string) error { return checkName("session id", id, hastate.MaxSessionIDBytes) }
+
+// checkValue refuses a value that no group allows.
+func checkValue(value []byte) error {
+	if len(value) <= hastate.MaxSessionValueBytes {
+		return nil
+	}
+	return &hastate.LimitError{
+		Limit:   "bytes of the session value",
+		Maximum: hastate.MaxSessionValueBytes,
+		Actual:  uint64(len(value)),
+	}
+}
 
 func checkPut(p *pb.PutRequest) (group string, epoch uint64, err error) {
 	s := p.GetSession()
@@ -146,9 +155,7 @@ func checkPut(p *pb.PutRequest) (group string, epoch uint64, err error) {
 	if err != nil {
 		return "", 0, err
 	}
-	if n := len(s.GetValue()); n > hastate.MaxSessionValueBytes {
-		err = &hastate.LimitError{Limit: "bytes of value", Maximum: hastate.MaxSessionValueBytes, Actual: uint64(n)}
-	}
+	err = checkValue(s.GetValue())
 	if p.GetIfAbsent() && p.GetIfRevision() != 0 {
 		err = first(err, invalid("if_absent and if_revision are mutually exclusive"))
 	}

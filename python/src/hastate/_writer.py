@@ -52,7 +52,7 @@ class Writer:
     def write(self, request: pb.BatchRequest, deadline: float) -> Steps[Sequence[pb.SessionOpResult]]:
         if (size := request.ByteSize()) > MAX_MESSAGE_BYTES:
             message = f"the request has {size} bytes, the limit is {MAX_MESSAGE_BYTES}"
-            raise LimitExceeded(message, "message_bytes", MAX_MESSAGE_BYTES, size)
+            raise LimitExceeded(message, "bytes of a message", MAX_MESSAGE_BYTES, size)
         if not (yield from self._slots.acquire(deadline)):
             raise Unavailable(f"timed out behind {MAX_IN_FLIGHT} other writes")
         try:
