@@ -34,7 +34,7 @@ const (
 )
 
 // entryOverhead is more than an Entry needs beside its commands.
-const entryOverhead = 32
+const entryOverhead = hastate.MaxEntryBytes - hastate.MaxBatchBytes
 
 // item is one command on its way.
 type item struct {
@@ -80,10 +80,10 @@ func newItem(cmd *pb.Command, deadline time.Time, done func(*pb.Result, error)) 
 		*data = bytes.Clone(*data)
 	}
 	size := protowire.SizeTag(entryCommands) + protowire.SizeBytes(len(*data))
-	if size+entryOverhead > hastate.MaxEntryBytes {
+	if size > hastate.MaxBatchBytes {
 		return nil, &hastate.LimitError{
-			Limit:   "command_bytes",
-			Maximum: hastate.MaxEntryBytes - entryOverhead,
+			Limit:   "bytes of a batch", // no other command can be this large
+			Maximum: hastate.MaxBatchBytes,
 			Actual:  uint64(size),
 		}
 	}
