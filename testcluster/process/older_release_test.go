@@ -91,7 +91,7 @@ func TestOlderRelease_IsRefused(t *testing.T) {
 	})
 	stop(n1)
 	startWith(hanodePath, n1)
-	awaitStatus(t, "feature level: 3 (supported: n1=4, n2=4, n3=3)", n1)
+	awaitStatus(t, "feature level: 3 (supported: n1=5, n2=5, n3=3)", n1)
 	stop(n3)
 	startWith(hanodePath, n3)
 	awaitStatus(t, levelLine(feature.Baseline), r.hosts...)

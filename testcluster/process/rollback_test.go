@@ -42,8 +42,7 @@ func TestRollback(t *testing.T) {
 	u.replace(hanodePath, syscall.SIGTERM, n1, n3)
 	u.newHactl(n1, 0, "n4", "member", "remove", "n4", "--yes")
 	awaitStatus(t, levelLine(feature.Baseline), u.hosts...)
-	u.newHactl(n3, 0, "already at feature level 4", "cluster", "upgrade")
-	u.newHactl(n3, 0, "already at feature level 4", "cluster", "upgrade", "--dry-run")
+	u.newHactl(n3, 0, "support feature level 5; the cluster is at level 4", "cluster", "upgrade", "--dry-run")
 	u.failOver(n2)
 	u.awaitSnapshots()
 

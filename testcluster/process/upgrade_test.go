@@ -51,6 +51,9 @@ func TestUpgrade(t *testing.T) {
 		u.awaitVersions(len(u.hosts) - i - 1)
 		awaitStatus(t, levelLine(feature.Baseline), u.hosts...)
 		u.awaitCodes()
+		if i == 0 {
+			u.checkMixedSessionCalls(u.hosts[2])
+		}
 		for _, next := range u.hosts {
 			u.takeOver(next)
 			u.awaitWrites()
@@ -65,6 +68,7 @@ func TestUpgrade(t *testing.T) {
 	}
 	u.checkWrites()
 	u.checkOldHactl()
+	u.raiseToHighest()
 }
 
 // startUpgrade starts a loaded cluster of the last release at feature level 1. It calls t.Parallel.
@@ -91,10 +95,8 @@ func startUpgrade(t *testing.T, nodeArgs ...string) *upgrade {
 	return u
 }
 
-// levelLine is the status line of a cluster of three.
-func levelLine(level uint32) string {
-	return fmt.Sprintf("feature level: %d (supported: n1=%[2]d, n2=%[2]d, n3=%[2]d)", level, feature.Highest)
-}
+// levelLine begins the status line of a cluster at a level.
+func levelLine(level uint32) string { return fmt.Sprintf("feature level: %d (supported: ", level) }
 
 // awaitStatus waits until the status of each host contains a text.
 func awaitStatus(t *testing.T, want string, hosts ...*host) {
