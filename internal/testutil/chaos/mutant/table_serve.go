@@ -101,9 +101,8 @@ var onceMutants = []Mutant{
 			"two at the same offset both succeed, one behind the other.",
 		Changes: []Change{{
 			File: "internal/state/sessions.go",
-			Old: `	if c.GetOffset() != end ||` +
-				` (cur != nil && len(c.GetData()) == 0 && c.GetTrimBefore() <= cur.GetBaseOffset()) {`,
-			New: `	if cur != nil && len(c.GetData()) == 0 && c.GetTrimBefore() <= cur.GetBaseOffset() {`,
+			Old: `	if c.GetOffset() != end || changesNothing {`,
+			New: `	if changesNothing {`,
 		}},
 		Guarantee: "G5",
 		Check:     Linearizability,
