@@ -23,10 +23,24 @@ func (a *app) upCmd() *cobra.Command {
 		Short: "Run a fleet whose hosts are loopback addresses on this machine, until Ctrl-C",
 		Long: `Do what init does with DIR/fleet.yaml, and then run all its nodes, their model servers and an
 application gate in the foreground. It needs no root and no systemd. A node that is killed
-starts again after five seconds. Each run begins with an empty store, and logs to DIR/logs.`,
+starts again after five seconds. The logs are in DIR/logs.
+
+The store is kept in DIR/data. If the hosts or the servers in the file have changed, the new
+nodes form a new cluster with the same data. Only --fresh deletes it.`,
 		Example: "  hactl up --dir fleet",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if dir == "" {
+				return usagef("--dir is required")
+			}
+			if _, err := os.Stat(filepath.Join(dir, provision.FleetFile)); err != nil {
+				return usagef("%v: describe the hosts and the models there", err)
+			}
+			lock, err := localfleet.Lock(dir)
+			if err != nil {
+				return adviceError{err, "nothing was changed: stop that one first, or use another directory"}
+			}
+			defer func() { _ = lock.Close() }() // only locked
 			plan, err := a.prepareUp(dir, &o)
 			if err != nil {
 				return err
@@ -40,17 +54,12 @@ starts again after five seconds. Each run begins with an empty store, and logs t
 	cmd.Flags().StringVar(&dir, "dir", "", "`directory` that has fleet.yaml")
 	cmd.Flags().StringVar(&o.Listen, "listen", strings.TrimPrefix(provision.GateBundleURL, "http://"),
 		"loopback `address` for clients")
+	cmd.Flags().BoolVar(&o.Fresh, "fresh", false, "delete the data of earlier runs, and start with an empty store")
 	return cmd
 }
 
 // prepareUp writes the directory and the admin context, and completes o.
 func (a *app) prepareUp(dir string, o *localfleet.Options) (*provision.Plan, error) {
-	if dir == "" {
-		return nil, usagef("--dir is required")
-	}
-	if _, err := os.Stat(filepath.Join(dir, provision.FleetFile)); err != nil {
-		return nil, usagef("%v: describe the hosts and the models there", err)
-	}
 	plan, err := provision.NewPlan(fleetRequest(dir))
 	if err == nil {
 		err = localfleet.Check(plan)
@@ -75,6 +84,9 @@ func (a *app) prepareUp(dir string, o *localfleet.Options) (*provision.Plan, err
 	}
 	if err = plan.Write(); err == nil {
 		err = cfg.save()
+	}
+	if err == nil {
+		o.AdminTLS, err = cfg.Contexts[o.Context].tlsConfig()
 	}
 	o.Context = shellWord(oneLine(o.Context))
 	o.Out = a.out

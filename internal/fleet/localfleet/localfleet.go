@@ -5,6 +5,7 @@
 package localfleet
 
 import (
+	"crypto/tls"
 	"fmt"
 	"io"
 
@@ -20,7 +21,11 @@ type Options struct {
 	Listen string
 	// Context is the name of hactl's context.
 	Context string
-	Out     io.Writer
+	// AdminTLS is how an admin connects to the nodes.
+	AdminTLS *tls.Config
+	// Fresh deletes the data of earlier runs.
+	Fresh bool
+	Out   io.Writer
 }
 
 // Check returns an error unless the whole fleet is on this machine.

@@ -25,8 +25,12 @@ type node struct {
 	Advertise string `yaml:"advertise"`
 	HTTP      string `yaml:"http_listen"`
 	Replica   bool   `yaml:"replica"`
+	Instances []struct{ Group string }
 	config    string
 }
+
+// address returns where other nodes reach it.
+func (n node) address() string { return cmp.Or(n.Advertise, n.Listen) }
 
 func readYAML(path string, out any) error {
 	data, err := os.ReadFile(path)
@@ -55,19 +59,28 @@ func readNodes(plan *provision.Plan) (nodes []node, err error) {
 	return nodes, nil
 }
 
-// args form a new cluster of today's hosts, whichever hosts the directory began with.
-func (n node) args(all []node, dataDir string) []string {
-	var voters []string
-	for _, other := range all {
-		if !other.Replica {
-			voters = append(voters, cmp.Or(other.Advertise, other.Listen))
+// voters returns the addresses of the nodes that vote.
+func voters(nodes []node) (addresses []string) {
+	for _, n := range nodes {
+		if !n.Replica {
+			addresses = append(addresses, n.address())
 		}
 	}
+	return addresses
+}
+
+// args form a cluster of today's hosts, whichever hosts the directory began with. A new one begins
+// from the archive, unless that is "".
+func (n node) args(voters []string, dataDir, archive string) []string {
 	args := []string{
 		"run", "-c", n.config, "--data-dir", filepath.Join(dataDir, n.ID), "--join", strings.Join(voters, ","),
 	}
-	if !n.Replica {
-		args = append(args, "--bootstrap-expect", strconv.Itoa(len(voters)))
+	if n.Replica {
+		return args
+	}
+	args = append(args, "--bootstrap-expect", strconv.Itoa(len(voters)))
+	if archive != "" {
+		args = append(args, "--restore-from", archive)
 	}
 	return args
 }

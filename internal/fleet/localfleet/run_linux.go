@@ -33,6 +33,7 @@ const (
 type fleet struct {
 	Options
 	plan    *provision.Plan
+	store   store
 	fail    context.CancelCauseFunc
 	running sync.WaitGroup
 	// printing serializes the writes to Out.
@@ -43,41 +44,57 @@ type fleet struct {
 	ready atomic.Bool
 }
 
+// Lock keeps a second "hactl up" out of a fleet's directory, until it is closed or the process ends.
+func Lock(dir string) (io.Closer, error) {
+	lock, err := os.Open(dir)
+	if err != nil {
+		return nil, err
+	}
+	// On a file system without such locks, each node still locks its own data.
+	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
+		return nil, errors.Join(fmt.Errorf("another 'hactl up' is running %s", dir), lock.Close())
+	}
+	return lock, nil
+}
+
 // Run starts the nodes and an application gate, and stops them when ctx ends or one of them fails.
-// The cluster's data lasts only as long.
+// The caller holds the Lock.
 func Run(ctx context.Context, plan *provision.Plan, o Options) error {
 	nodes, err := readNodes(plan)
 	if err = cmp.Or(err, os.MkdirAll(plan.Path(logDir), 0o700)); err != nil {
 		return err
 	}
-	logs, err := os.Open(plan.Path(logDir))
+	data := store(plan.Path(provision.LocalDataDir))
+	if o.Fresh {
+		if err := os.RemoveAll(data.path()); err != nil {
+			return err
+		}
+	}
+	archive, err := data.prepare(nodes)
 	if err != nil {
-		return err
+		return fmt.Errorf("cannot take over the data of the last run (--fresh deletes it): %w", err)
 	}
-	defer func() { _ = logs.Close() }()
-	if err := syscall.Flock(int(logs.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
-		return fmt.Errorf("another 'hactl up' is running %s", plan.Path())
-	}
-	dataDir, err := os.MkdirTemp("", "hastate-up-")
-	if err != nil {
-		return err
-	}
-	defer func() { _ = os.RemoveAll(dataDir) }()
+
 	live, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	f := &fleet{Options: o, plan: plan, fail: fail}
+	f := &fleet{Options: o, plan: plan, store: data, fail: fail}
+	if archive != "" {
+		f.printf("These nodes form a new cluster, which takes over the data of the last run.")
+	}
 	if names := plan.SecretVariables(); len(names) > 0 {
 		f.printf("A model server gets these variables only if its model's env sets them: %s", strings.Join(names, ", "))
 	}
 	for _, n := range nodes {
-		f.start(live, n.ID, n.args(nodes, dataDir))
+		f.start(live, n.ID, n.args(voters(nodes), data.path(nodesDir), archive))
 	}
 	f.start(live, provision.GateBundleDir, []string{
 		"gate", plan.Path(provision.GateBundleDir), "--listen", o.Listen, "--stop-timeout", "2s",
 	})
 	f.printf("Waiting for the model servers. The logs are in %s, and 'hactl --context %s status' shows the progress.",
 		plan.Path(logDir), o.Context)
-	if awaitReady(live, nodes) == nil {
+	if err := f.settle(live, nodes); err != nil {
+		fail(err)
+	} else {
 		f.ready.Store(true)
 		f.printf("Ready at http://%s/v1, with the API key in %s. Ctrl-C stops the fleet.",
 			o.Listen, cmp.Or(plan.KeyFile, plan.Path(provision.FleetFile)))
@@ -88,6 +105,20 @@ func Run(ctx context.Context, plan *provision.Plan, o Options) error {
 	}
 	f.running.Wait() // it prints nothing more: Ctrl-C may have ended the reader of a pipe
 	return err
+}
+
+// settle returns when the cluster matches the file, and all servers have started.
+func (f *fleet) settle(ctx context.Context, nodes []node) error {
+	if err := awaitReady(ctx, nodes, "/readyz"); err != nil {
+		return err
+	}
+	if err := f.store.formed(nodes); err != nil {
+		return err
+	}
+	if err := f.followModels(ctx, nodes); err != nil && ctx.Err() == nil {
+		f.printf("warning: %v; the next run tries again", err)
+	}
+	return awaitReady(ctx, nodes, "/readyz?instances=true")
 }
 
 func (f *fleet) printf(format string, args ...any) {
@@ -146,15 +177,10 @@ func (f *fleet) supervise(ctx context.Context, name string, args []string, start
 	return nil
 }
 
-func awaitReady(ctx context.Context, nodes []node) error {
+func awaitReady(ctx context.Context, nodes []node, path string) error {
 	client := &http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
 	for _, n := range nodes {
-		req, err := http.NewRequestWithContext(
-			ctx,
-			http.MethodGet,
-			"http://"+n.HTTP+"/readyz?instances=true",
-			http.NoBody,
-		)
+		req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+n.HTTP+path, http.NoBody)
 		if err == nil {
 			err = retry.Poll(ctx, 200*time.Millisecond, func() bool {
 				res, err := client.Do(req)

@@ -7,11 +7,15 @@ package localfleet
 import (
 	"context"
 	"errors"
+	"io"
 
 	"github.com/hastate/hastate/internal/fleet/provision"
 )
 
+var errNeedsLinux = errors.New("nodes run only on Linux")
+
+// Lock needs Linux.
+func Lock(string) (io.Closer, error) { return nil, errNeedsLinux }
+
 // Run needs Linux.
-func Run(context.Context, *provision.Plan, Options) error {
-	return errors.New("nodes run only on Linux")
-}
+func Run(context.Context, *provision.Plan, Options) error { return errNeedsLinux }

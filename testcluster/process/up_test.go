@@ -1,0 +1,96 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build process
+
+package process
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/hastate/hastate/internal/base/proc"
+)
+
+func TestUp_KeepsItsData(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	keepFleetLogs(t, dir)
+	f := &upFleet{dir: dir, env: []string{"XDG_CONFIG_HOME=" + t.TempDir()}}
+	upArgs := []string{"up", "--dir", dir, "--listen", addresses(t, 1)[0]}
+	describe := func(hosts []string, model, version string) {
+		t.Helper()
+		const format = "hosts: [%s]\nmodels: {%s: {preset: vllm, verbatim: true, allow_exposed: true, version: '%s',\n" +
+			"  command: '%s -models %[2]s -http localhost:{port} -control localhost:0'}}"
+		text := fmt.Sprintf(format, strings.Join(hosts, ", "), model, version, enginePath)
+		if err := os.WriteFile(filepath.Join(dir, "fleet.yaml"), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	up := func(flags ...string) {
+		t.Helper()
+		f.up = start(t, proc.Spec{Name: "hactl up", Path: hactlPath, Args: append(upArgs, flags...), Env: f.env})
+		f.awaitReady(t)
+	}
+	stop := func() {
+		t.Helper()
+		if err := f.up.Stop(patience); err != nil {
+			t.Fatal(err)
+		}
+	}
+	hactl := func(code int, args ...string) result {
+		t.Helper()
+		r := runProgram(t, f.env, hactlPath, args...)
+		if r.code != code {
+			t.Fatalf("want exit code %d: %v", code, r)
+		}
+		return r
+	}
+
+	// The session is only in the log when the fleet is killed.
+	describe(newAddresses()[:1], "old", "m:1")
+	up()
+	hactl(0, "session", "put", "a", "first", "--group", "app")
+	if r := hactl(1, append(upArgs, "--fresh")...); !strings.Contains(r.stderr, "another 'hactl up' is running") {
+		t.Errorf("a second run: %v", r)
+	}
+	kill(t, f.up)
+
+	// No host and no model stays.
+	hosts := newAddresses()
+	describe(hosts, "chat", "m:1")
+	up()
+	if r := hactl(0, "group", "list"); strings.Contains(r.stdout, "old") {
+		t.Errorf("the removed model has a group: %v", r)
+	}
+	hactl(0, "session", "put", "b", "second", "--group", "app")
+	hactl(0, "model", "register", "m:1", "--digest", "sha256:"+strings.Repeat("1", 64))
+	hactl(0, "group", "set", "chat", "--model", "m:1")
+	stop()
+
+	// The same nodes start on their own data, with another version than the group required.
+	describe(hosts, "chat", "m:2")
+	up()
+	if strings.Contains(f.up.Tail(), "new cluster") {
+		t.Errorf("the same nodes form a new cluster:\n%s", f.up.Tail())
+	}
+	f.await(t, "a primary", func() error {
+		if r := runProgram(t, f.env, hactlPath, "primary", "chat"); r.code != 0 {
+			return fmt.Errorf("%v", r)
+		}
+		return nil
+	})
+	for id, want := range map[string]string{"a": "first", "b": "second"} {
+		if r := hactl(0, "session", "get", id, "--group", "app", "--value"); r.stdout != want {
+			t.Errorf("%v", r)
+		}
+	}
+	stop()
+
+	describe(hosts[:1], "chat", "m:2")
+	up("--fresh")
+	hactl(1, "session", "get", "a", "--group", "app")
+	stop()
+}
