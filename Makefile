@@ -268,6 +268,11 @@ bench-gate: build $(ROUTERS)/complete ## what the gate costs, beside HAProxy, ng
 bench-fleet: ## start, freeze and load fleets of imitated servers; ARGS="-sizes 2x2,8x4"
 	@go build -o bin/ ./cmd/hanode ./cmd/hactl ./examples/fakeengine && go build -C bench -o ../bin/bench . && $(SCRIPTED)/isolated.sh bin/bench fleet $(ARGS)
 
+.PHONY: bench-list
+bench-list: ## what hactl and etcdctl take to list a million sessions; ARGS="-keys 100000"
+	@go build -o bin/ ./cmd/hanode ./cmd/hactl && go build -C bench -o ../bin/bench . && \
+		go build -C bench -o ../bin/etcdctl go.etcd.io/etcd/etcdctl/v3 && bin/bench list $(ARGS)
+
 site-drill: ## as root: measure a second site 50 ms away, lose the main site, recover and move back; ARGS
 	go build -tags chaos -o bin/drill/ ./cmd/hanode ./cmd/hactl ./testcluster/chaos ./testcluster/sitedrill
 	bin/drill/sitedrill -bin bin/drill $(ARGS)

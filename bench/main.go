@@ -10,6 +10,7 @@
 // With balance it compares a balanced route with the primary alone and with HAProxy.
 // With survival it counts the requests that stock SDKs lose during faults.
 // With fleet it compares the cost of many servers with that of three nodes.
+// With list it compares what hactl and etcdctl take to list many keys.
 package main
 
 import (
@@ -41,7 +42,7 @@ import (
 const exitUsage = 2
 
 // verbs are those for people.
-const verbs = failoverVerb + ", " + saturateVerb + ", " + gateVerb + ", " + firstTokenVerb + ", " + fallbackVerb + ", " + balanceVerb + ", " + survivalVerb + ", " + fleetVerb + " and " + plotVerb
+const verbs = failoverVerb + ", " + saturateVerb + ", " + gateVerb + ", " + firstTokenVerb + ", " + fallbackVerb + ", " + balanceVerb + ", " + survivalVerb + ", " + fleetVerb + ", " + listVerb + " and " + plotVerb
 
 // legend stands between the table and the line of JSON.
 const legend = `server us: processor time of all nodes together for one operation.
@@ -89,6 +90,8 @@ func main() {
 		}
 	case fleetVerb:
 		code = runFleet(ctx, rest, os.Stdout, os.Stderr)
+	case listVerb:
+		code = runList(ctx, rest, os.Stdout, os.Stderr)
 	case plotVerb:
 		code = runPlot(rest, os.Stdout, os.Stderr)
 	case modelVerb:

@@ -72,6 +72,11 @@ func (a *Archives) Save(_ context.Context, w io.Writer) (err error) {
 		}()
 		m = survivor
 	}
+	return a.write(m, w)
+}
+
+// write writes an archive of a state.
+func (a *Archives) write(m *fsm.Machine, w io.Writer) (err error) {
 	summary := m.BackupSummary() // first, so that it claims no restore or purge that the archive lacks
 	s, err := a.Dir.StreamOf(m)
 	if err != nil {

@@ -115,7 +115,7 @@ func (p *Plan) filesUnder(dir string) (names []string) {
 	for _, entry := range entries {
 		name := path.Join(dir, entry.Name())
 		switch {
-		case strings.HasPrefix(entry.Name(), "."):
+		case strings.HasPrefix(entry.Name(), "."), name == LocalDataDir:
 		case entry.IsDir():
 			names = append(names, p.filesUnder(name)...)
 		default:
