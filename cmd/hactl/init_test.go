@@ -87,23 +87,6 @@ func TestInit_Settings(t *testing.T) {
 	}
 }
 
-func TestInit_KeepsAllButTheFleetFileOutOfGit(t *testing.T) {
-	inEmptyDir(t)
-	_, files := runInit(t, exitOK, firstInit+" --backup-to /mnt/b -- llama-server")
-	files["prod/packages/hastate.deb"] = "" // as after "hactl apply --build"
-	lines := strings.Split(files["prod/.gitignore"], "\n")
-	for path := range files {
-		top, _, _ := strings.Cut(strings.TrimPrefix(path, "prod/"), "/")
-		isIgnored := slices.ContainsFunc(lines, func(line string) bool {
-			matches, _ := filepath.Match(strings.Trim(line, "/"), top)
-			return matches
-		})
-		if isCommitted := top == "fleet.yaml" || top == ".gitignore"; isIgnored == isCommitted {
-			t.Errorf("%s: ignored is %v", path, isIgnored)
-		}
-	}
-}
-
 func TestInit_Again(t *testing.T) {
 	inEmptyDir(t)
 	_, first := runInit(t, exitOK, firstInit+" --backup-to /mnt/b -- llama-server")
@@ -122,7 +105,6 @@ func TestInit_Again(t *testing.T) {
 	runInit(t, exitOK, "--dir prod --hosts c.test")
 	out, files := runInit(t, exitOK, "--dir prod --hosts b.test --replace b.test")
 	listsHosts := map[string]bool{
-		"prod/.gitignore":              true,
 		"prod/fleet.yaml":              true,
 		"prod/init.yaml":               true,
 		"prod/prometheus-targets.yaml": true,

@@ -162,7 +162,7 @@ func (d *Directory) Replace(shared Files, wasShared func(name, text string) bool
 			local[name] = string(data)
 		}
 	}
-	if err := p.ignoreInGit(shared); err != nil {
+	if err := p.ignoreInGit(); err != nil {
 		return "", err
 	}
 

@@ -69,7 +69,7 @@ func (d *Directory) Rebuild(installed map[string]Files, formed bool) error {
 			}
 		}
 	}
-	if err := p.ignoreInGit(nil); err != nil {
+	if err := p.ignoreInGit(); err != nil {
 		return err
 	}
 	hasKey := p.hasKeyOf(pki.ParseBundle(trusted))

@@ -14,7 +14,7 @@ import (
 
 // Write carries the plan out. It writes the state last, so an interrupted run can be repeated.
 func (p *Plan) Write() error {
-	if err := p.ignoreInGit(nil); err != nil {
+	if err := p.ignoreInGit(); err != nil {
 		return err
 	}
 	// Only the first run creates the CA, so the operator may move its key away.
