@@ -7,26 +7,19 @@ package apikeys
 import (
 	"bytes"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
-	"regexp"
 	"slices"
-	"strings"
 	"sync/atomic"
-
-	"github.com/hastate/hastate/internal/base/input"
 )
 
 const maxFileBytes = 4 << 20
 
-// entry matches "name: key", also with another separator, quotes or a comment.
-var entry = regexp.MustCompile(
-	`^["']?([\pL\pN_][\pL\pM\pN_.@+-]{0,127})["']?(\s*[:=]\s*|\s+)["']?([!$-&(-9;<>-~][!#-&(-~]*)["']?(?:\s+#.*)?$`,
-)
-
 // names is indexed by digest, so the time of a lookup says nothing about a key.
-type names map[[sha256.Size]byte]string
+type names map[digest]string
 
 // File is a key file. Only one goroutine may call Reload.
 type File struct {
@@ -39,6 +32,8 @@ type File struct {
 	seen []byte
 	// applied is the content from which names was made.
 	applied []byte
+	// intact is set while names has all the keys of applied.
+	intact bool
 }
 
 // Open reads a file with at least one key. Errors never quote the file.
@@ -68,20 +63,51 @@ func (f *File) HasOther(name string) bool {
 }
 
 // Reload applies the file once two calls have found the same content, so that a half-written file
-// locks nobody out. If the file is invalid, the previous keys stay.
+// locks nobody out. A missing file has no keys. An invalid one adds no key, but removes those that
+// it lacks.
 func (f *File) Reload() {
 	content, err := f.read()
-	if err == nil && bytes.Equal(content, f.seen) && !bytes.Equal(content, f.applied) {
+	missing := errors.Is(err, fs.ErrNotExist)
+	if missing {
+		err = nil
+	}
+	inEffect := f.intact && bytes.Equal(content, f.applied)
+	if err == nil && bytes.Equal(content, f.seen) && !inEffect {
 		err = f.apply(content)
+		if err != nil {
+			f.keepOnlyKeysIn(content)
+		}
 	}
 	f.seen = content
+
 	problem := ""
-	if err != nil {
-		problem = "its gate cannot reload the client keys, and keeps the previous ones: " + err.Error()
-	} else if len(*f.names.Load()) == 0 {
+	switch {
+	case err != nil:
+		problem = "its gate cannot reload the client keys, and accepts no new one: " + err.Error()
+	case len(*f.names.Load()) > 0:
+	case missing:
+		problem = "its gate refuses all clients, because " + f.path + " is missing"
+	default:
 		problem = "its gate refuses all clients, because " + f.path + " has no keys"
 	}
 	f.problem.Store(&problem)
+}
+
+// keepOnlyKeysIn drops the keys that an invalid file has nowhere, or only in comments.
+func (f *File) keepOnlyKeysIn(content []byte) {
+	before := *f.names.Load()
+	kept := names{}
+	for _, text := range splitLines(content) {
+		for _, word := range wordsOf(text) {
+			for _, digest := range []digest{sha256.Sum256([]byte(word)), parseDigest(word)} {
+				if name, known := before[digest]; known {
+					kept[digest] = name
+				}
+			}
+		}
+	}
+	f.names.Store(&kept)
+	f.intact = false
 }
 
 // Problem says what the last Reload found wrong, or is empty.
@@ -106,44 +132,25 @@ func (f *File) read() ([]byte, error) {
 }
 
 func (f *File) apply(content []byte) error {
-	var lines []line
-	text := strings.NewReplacer("\r\n", "\n", "\r", "\n", "\u00a0", " ").Replace(string(input.Text(content)))
-	for i, text := range strings.Split(text, "\n") {
-		if text = strings.TrimSpace(text); text == "" || text[0] == '#' || text == "---" {
-			continue
-		}
-		m := entry.FindStringSubmatch(text)
-		options := ""
-		if parts := withOptions.FindStringSubmatch(text); m == nil && parts != nil {
-			m = entry.FindStringSubmatch(parts[1])
-			options = strings.Join(strings.Fields(parts[2]), " ")
-		}
-		if m == nil {
-			return fmt.Errorf(
-				"%s, line %d: expected NAME: KEY, with one word each and a key in ASCII, or # before a comment",
-				f.path, i+1,
-			)
-		}
-		lines = append(lines, line{number: i + 1, name: m[1], separator: m[2], key: m[3], options: options})
+	lines, err := parse(f.path, content)
+	if err != nil {
+		return err
 	}
 	policies, err := f.policiesOf(lines)
 	if err != nil {
 		return err
 	}
 	all := names{}
-	clearKeys := slices.ContainsFunc(lines, line.isClear)
-	longKeys := slices.ContainsFunc(lines, func(l line) bool { return len(l.key) >= minKeyLength })
 	var notes, short []int
 	for _, l := range lines {
-		if l.isNote(len(all) == 0, clearKeys, longKeys) {
+		if l.note {
 			notes = append(notes, l.number)
 			continue
 		}
-		digest := sha256.Sum256([]byte(l.key))
-		if other := all[digest]; other != "" && other != l.name {
+		if other := all[l.digest]; other != "" && other != l.name {
 			return fmt.Errorf("%s, line %d: an earlier line gives this key another name", f.path, l.number)
 		}
-		all[digest] = l.name
+		all[l.digest] = l.name
 		if len(l.key) < minKeyLength {
 			short = append(short, l.number)
 		}
@@ -158,6 +165,7 @@ func (f *File) apply(content []byte) error {
 		),
 	)
 	f.applied = content
+	f.intact = true
 	f.byName.Store(&policies) // first, so that a new key is never without its policy
 	f.names.Store(&all)
 	f.warnings.Store(&warnings)

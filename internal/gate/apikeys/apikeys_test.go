@@ -91,8 +91,8 @@ func TestReload(t *testing.T) {
 		{"b: k", "a", false},
 		{"b: key", "a", false},
 		{"b: key", "b", false},
-		{"bad", "b", false},
-		{"bad", "b", true},
+		{"bad\nb: key", "b", false},
+		{"bad\nb: key", "b", true},
 		{"", "b", false},
 		{"", "", true},
 	} {
@@ -134,5 +134,70 @@ func TestPolicy(t *testing.T) {
 		if err == nil || strings.Contains(err.Error(), "secret") {
 			t.Errorf("%q: %v", options, err)
 		}
+	}
+}
+
+func TestReload_ARemovedKeyStopsDespiteAMistake(t *testing.T) {
+	const valid = "web: kept==\nci: gone\n"
+	path := write(t, filepath.Join(t.TempDir(), "keys"), valid)
+	f, err := Open(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	expect := func(edit, kept, gone string, problem bool) {
+		t.Helper()
+		f.Reload()
+		f.Reload()
+		if f.Name("kept==") != kept || f.Name("gone") != gone || f.Name("new") != "" || (f.Problem() != "") != problem {
+			t.Errorf(
+				"%q: the names are %q and %q, and the problem is %q",
+				edit,
+				f.Name("kept=="),
+				f.Name("gone"),
+				f.Problem(),
+			)
+		}
+	}
+	for _, edit := range []string{
+		"web: kept==\nnew team: new",
+		"web=kept==\n# ci: gone\nnew team: new",
+		"my web: 'kept==' # was gone",
+		"web: kept== rate=fast\nteam: new",
+		"web: kept==\nother: kept==",
+		"web: sha256 " + Hash("kept==") + "\nbad",
+	} {
+		write(t, path, edit)
+		expect(edit, "web", "", true)
+		write(t, path, valid)
+		expect("undo of "+edit, "web", "ci", false)
+	}
+
+	if err := os.Remove(path); err != nil {
+		t.Fatal(err)
+	}
+	f.Reload()
+	if f.Name("gone") == "" {
+		t.Error("a file that is being replaced has locked a client out")
+	}
+	expect("deleted", "", "", true)
+	write(t, path, valid)
+	expect("restored", "web", "ci", false)
+}
+
+func TestHashed_AdmitsTheSameClients(t *testing.T) {
+	const key = "6f1c0b9e52d7a4c38e90"
+	hashed, err := Hashed("keys", []byte("API keys\nweb = '"+key+"' # "+key+"\nci: short groups=chat rate=1/s\n"))
+	if err != nil || strings.Contains(string(hashed), key) || strings.Contains(string(hashed), "short") {
+		t.Fatalf("%v:\n%s", err, hashed)
+	}
+	f, err := Open(write(t, filepath.Join(t.TempDir(), "keys"), string(hashed)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if f.Name(key) != "web" || f.Name("short") != "ci" || f.Policy("ci").Allows("code") {
+		t.Errorf("other clients are admitted by:\n%s", hashed)
+	}
+	if f.Name(Hash(key)) != "" || f.Name("keys") != "" {
+		t.Error("a hash or a title works as a key")
 	}
 }

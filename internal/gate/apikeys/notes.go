@@ -18,6 +18,10 @@ type line struct {
 	separator string
 	key       string
 	options   string
+	// digest is that of the client's key. key may be the same, in hex.
+	digest digest
+	// note is set if the line is a title or a note, and no key.
+	note bool
 }
 
 var (
