@@ -78,14 +78,14 @@ func hasProblem(st *pb.StatusResponse, parts ...string) bool {
 	})
 }
 
-// wantIneligible checks that status, /standby and a switchover give the same cause for both
-// standbys.
-func wantIneligible(t *testing.T, c *Cluster, cause string) {
+// wantIneligible checks that status and a switchover give the same cause for both standbys, and
+// /standby its summary.
+func wantIneligible(t *testing.T, c *Cluster, summary, cause string) {
 	t.Helper()
 	wait.Until(t, Patience, func() error {
 		primary, _ := c.WaitPrimary(0)
 		for _, m := range c.Others(primary) {
-			if err := probeStandby(t, m, http.StatusServiceUnavailable, cause); err != nil {
+			if err := probeStandby(t, m, http.StatusServiceUnavailable, summary); err != nil {
 				return err
 			}
 		}
@@ -144,7 +144,7 @@ func TestStandby_CannotBeFenced(t *testing.T) {
 					NoInstances: true,
 					Configure:   func(cfg *node.Config) { attachDefault(t, cfg, tc.kind, tc.fence, tc.gate) },
 				})
-				wantIneligible(t, c, "cannot be fenced: use --gate-listen")
+				wantIneligible(t, c, "cannot be fenced", "cannot be fenced: use --gate-listen")
 			})
 		})
 	}
@@ -185,7 +185,7 @@ func TestStandby_DemoteFails(t *testing.T) {
 			m.Start()
 			c.WaitReady()
 		}
-		wantIneligible(t, c, "demote failed")
+		wantIneligible(t, c, "cannot be fenced: see", "demote failed")
 		for _, m := range c.Members {
 			m.Instance.RefuseDemotion(false)
 		}
@@ -199,7 +199,7 @@ func TestStandby_NoFailoverTag(t *testing.T) {
 		c := withProbes(t, func(cfg *node.Config) {
 			cfg.Instances[0].Tags = &pb.InstanceTags{NoFailover: cfg.NodeID != "n1"}
 		})
-		wantIneligible(t, c, "tagged no-failover")
+		wantIneligible(t, c, "tagged no-failover", "tagged no-failover")
 	})
 }
 

@@ -189,15 +189,15 @@ func (s *Server) probeRole(w http.ResponseWriter, r *http.Request, primary bool)
 	case st.Stopping:
 		p.Reason = "the node is stopping"
 	case suspended && r.URL.Query().Get("awake") != "true":
-		why := s.cfg.Ineligible(r.Context(), p.Group, h)
+		why := withoutQuote(s.cfg.Ineligible(r.Context(), p.Group, h))
 		p.OK = why == ""
-		p.Reason = cmp.Or(why, st.Status.Reason)
+		p.Reason = cmp.Or(why, "this instance is a standby that wakes when it is needed")
 	case ready && r.URL.Query().Get("awake") == "true" && !h.Awake():
 		p.Reason = "the model server is about to be suspended"
 	case !ready:
-		p.Reason = "the model server is " + stateWord(st.Status.State) + ": " + st.Status.Reason
+		p.Reason = describeState(st.Status.State)
 	default:
-		why := s.cfg.Ineligible(r.Context(), p.Group, h)
+		why := withoutQuote(s.cfg.Ineligible(r.Context(), p.Group, h))
 		p.OK = why == ""
 		p.Reason = cmp.Or(why, "this instance is a ready standby")
 	}

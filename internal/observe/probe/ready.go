@@ -21,7 +21,7 @@ func (s *Server) probeReady(w http.ResponseWriter, r *http.Request) {
 	// But the Service needs gates: if no node is healthy, they all stay, to hold requests or use a
 	// fallback.
 	if budget {
-		if strict := s.checkServers(p, (*holder.Holder).WhyNotWorking); !strict.OK && s.cfg.HealthyPeer(r.Context()) {
+		if strict := s.checkServers(p, whyNotWorking); !strict.OK && s.cfg.HealthyPeer(r.Context()) {
 			writeProbe(w, strict)
 			return
 		}
@@ -55,6 +55,14 @@ func (s *Server) checkServers(p Result, problem func(*holder.Holder) string) Res
 	return p
 }
 
+// whyNotWorking is empty if a model server could replace another.
+func whyNotWorking(h *holder.Holder) string {
+	if h.WhyNotWorking() == "" {
+		return ""
+	}
+	return "the model server does not work" + seeStatus
+}
+
 // whyNotStarted is like whyNotLoaded, but it makes the server load, and a cold standby must have
 // done so once.
 func whyNotStarted(h *holder.Holder) string {
@@ -64,7 +72,7 @@ func whyNotStarted(h *holder.Holder) string {
 		return whyNotLoaded(h, st)
 	}
 	if st.PromoteError != "" {
-		return st.PromoteError
+		return "the model server has failed to start" + seeStatus
 	}
 	return "the cold standby has not started its model server yet"
 }
@@ -78,6 +86,6 @@ func whyNotLoaded(h *holder.Holder, st holder.Snapshot) string {
 		state == pb.InstanceState_INSTANCE_STATE_WARM && h.StandbyMode().Suspends():
 		return ""
 	default:
-		return "the model server is " + stateWord(state) + ": " + st.Status.Reason
+		return describeState(state)
 	}
 }

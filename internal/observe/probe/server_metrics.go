@@ -31,7 +31,11 @@ func (s *Server) serverMetrics(w http.ResponseWriter, r *http.Request) {
 		KeyFile:    server.KeyFile,
 	})
 	if err != nil {
-		http.Error(w, "cannot read the model server's metrics: "+hastate.Reason(err), http.StatusBadGateway)
+		http.Error(
+			w,
+			"cannot read the model server's metrics: "+withoutQuote(hastate.Reason(err)),
+			http.StatusBadGateway,
+		)
 		return
 	}
 	_, _ = w.Write(page) // fails only if the scraper is gone
