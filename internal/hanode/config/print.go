@@ -77,12 +77,21 @@ func ForBugReport(o Options) ([]byte, error) {
 func withoutSecrets(o Options) (*yaml.Node, error) {
 	// No rule tells which arguments of a command are secret.
 	hideArguments := func(argv []string) []string {
-		if len(argv) < 2 {
+		if len(argv) == 0 {
 			return argv
 		}
-		return []string{argv[0], redacted}
+		// A whole command line may have been given as one word.
+		program, _, hasSpace := strings.Cut(argv[0], " ")
+		if strings.Contains(program, "=") {
+			return []string{redacted}
+		}
+		if len(argv) == 1 && !hasSpace {
+			return argv
+		}
+		return []string{program, redacted}
 	}
 	o.Child.Command = hideArguments(o.Child.Command)
+	o.Child.Check = hideArguments(o.Child.Check)
 	o.Child.Workers = slices.Clone(o.Child.Workers)
 	for i, worker := range o.Child.Workers {
 		o.Child.Workers[i].Command = hideArguments(worker.Command)

@@ -13,6 +13,8 @@ func TestForBugReport_HasNoSecretsAndChangesNothing(t *testing.T) {
 	const url = "https://user:s3cret@host/v1?key=s3cret"
 	o := Default()
 	o.Child.Command = []string{"env", "TOKEN=s3cret", "serve"}
+	o.Child.Check = []string{"curl", "-H", "X-Key: s3cret"}
+	o.Child.Workers = []Worker{{Command: []string{"serve --key s3cret"}}, {Command: []string{"TOKEN=s3cret serve"}}}
 	o.Gate.Fallback = []string{url}
 	o.Gate.Routes = []Route{{Fallback: []string{url}}}
 	o.S3.Endpoint = url
