@@ -122,6 +122,7 @@ func readCopies(ctx context.Context, hosts []*host) (groups []seal.Group, holder
 	})
 	holders = map[string][]string{}
 	for i, h := range hosts {
+		h.hasParts = len(parts[i]) > 0
 		for _, part := range parts[i] {
 			holders[part.ID()] = append(holders[part.ID()], h.ID)
 		}
@@ -162,12 +163,26 @@ func (b *boundedBuffer) Write(data []byte) (int, error) {
 	return b.data.Write(data)
 }
 
-// newestComplete returns the newest copy that can be opened.
-func newestComplete(groups []seal.Group) (newest seal.Group, found bool) {
-	if i := slices.IndexFunc(groups, seal.Group.Complete); i >= 0 {
-		return groups[i], true
+// newestGenuine returns the newest copy that can be opened, and that a minority of the hosts cannot
+// have made up: most of them have it, or the directory already knows it.
+func (c *Copy) newestGenuine(groups []seal.Group, hosts []*host) (newest seal.Group, found bool) {
+	for _, group := range groups {
+		isKnown := group.Complete() && group.ID() == c.record.ID
+		if isKnown || group.HasMajorityOf(countHolders(hosts)) {
+			return group, true
+		}
 	}
 	return seal.Group{}, false
+}
+
+// countHolders returns how many hosts should have a copy: all but those that are still to be added.
+func countHolders(hosts []*host) (count int) {
+	for _, h := range hosts {
+		if h.unreachable() || h.isInstalled() || h.hasParts {
+			count++
+		}
+	}
+	return count
 }
 
 // isOutdated reports whether the hosts need a new copy of these files.
@@ -210,15 +225,15 @@ func (r *Run) checkCopyUnchanged(ctx context.Context) error {
 		return nil
 	}
 	groups, _ := readCopies(ctx, r.hosts)
-	newest, found := newestComplete(groups)
+	newest, found := r.Copy.newestGenuine(groups, r.hosts)
 	if found && newest.ID() != r.Copy.found {
 		return Error{Cause: errors.New("another apply has run since this plan was made"), Advice: "run apply again"}
 	}
 	return nil
 }
 
-// share stores the directory on the hosts, if it has changed. It needs the lock. A host that cannot
-// take its part only causes a warning, because the fleet works without the copy.
+// share stores the directory on the hosts, if it has changed. It needs the lock. A majority of the
+// hosts is enough.
 func (r *Run) share(ctx context.Context) error {
 	c := r.Copy
 	if c == nil {
@@ -248,6 +263,16 @@ func (r *Run) share(ctx context.Context) error {
 
 	box := parts[0].Box
 	stored := r.storeParts(ctx, parts)
+	if len(stored) < box.Needed() && !r.Force && ctx.Err() == nil {
+		return Error{
+			Cause: fmt.Errorf(
+				"only %d of %d hosts have stored the directory's copy, so its new keys would be lost with it",
+				len(stored),
+				len(r.hosts),
+			),
+			Advice: "make more hosts reachable, and run apply again; or keep this directory, and add --force",
+		}
+	}
 	if len(stored) < box.Needed() {
 		r.report("warning: too few hosts have the directory's copy, so keep this directory, and apply from it again")
 		return context.Cause(ctx)

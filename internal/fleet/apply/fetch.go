@@ -3,6 +3,7 @@
 package apply
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -56,17 +57,21 @@ func Fetch(ctx context.Context, options Options, dir *provision.Directory, purpo
 		c.logins[h.Address] = h.shell
 	}
 	groups, holders := readCopies(ctx, r.hosts)
-	newest, found := newestComplete(groups)
+	newest, found := c.newestGenuine(groups, r.hosts)
 	if found {
 		c.found = newest.ID()
 		c.holders = holders[c.found]
 		c.record.Generation = max(c.record.Generation, newest.Generation)
 	}
 
+	// Such a copy may be newer than the directory, so a run must not replace it unasked.
+	hasUnconfirmed := !found && slices.ContainsFunc(groups, seal.Group.Complete)
 	switch {
 	case !slices.ContainsFunc(r.hosts, (*host).isInstalled):
 		// A copy is then left over from hosts that were purged by hand.
-		return c, context.Cause(ctx)
+		return c, cmp.Or(context.Cause(ctx), c.checkNewSecret(purpose))
+	case hasUnconfirmed && !r.Force && (purpose == ToApply || dir.IsNew()):
+		err = errNoMajority(r, groups)
 	case found && c.found != c.record.ID:
 		err = c.take(ctx, r, newest, purpose)
 	case dir.IsNew():
@@ -76,6 +81,12 @@ func Fetch(ctx context.Context, options Options, dir *provision.Directory, purpo
 	}
 	if err == nil && found && purpose == ToApply {
 		err = c.checkSecret(r, newest)
+	}
+	if err == nil && c.changesSecret {
+		err = c.checkNewSecret(purpose)
+	}
+	if err == nil && purpose == ToApply {
+		err = dir.CheckKeysAgainst(c.record.File)
 	}
 	if err != nil || c.record.ID == "" {
 		return c, err
@@ -99,6 +110,29 @@ func (c *Copy) checkSecret(r *Run, newest seal.Group) error {
 	return nil
 }
 
+// checkNewSecret refuses a secret that the hosts could guess by trying.
+func (c *Copy) checkNewSecret(purpose Purpose) error {
+	const minLength = 16
+	if purpose != ToApply || c.secret == "" || len(c.secret) >= minLength {
+		return nil
+	}
+	return Error{
+		Cause:  fmt.Errorf("a new seal_secret needs at least %d characters", minLength),
+		Advice: "nothing was done: use a value from 'openssl rand -hex 24'",
+	}
+}
+
+func errNoMajority(r *Run, groups []seal.Group) error {
+	newest := groups[slices.IndexFunc(groups, seal.Group.Complete)]
+	return Error{
+		Cause: errors.Join(r.Unreachable(), fmt.Errorf(
+			"only %d of the %d hosts in %s have the same copy of the directory, and a minority could forge one",
+			newest.Found(), countHolders(r.hosts), provision.FleetFile)),
+		Advice: "nothing was done: make more hosts reachable; if hosts were added since the last apply, " +
+			"run 'hactl login' with that apply's file first; 'hactl apply --force' ignores the copy",
+	}
+}
+
 func errOtherSecret(moreAdvice string) error {
 	return Error{
 		Cause: fmt.Errorf("cannot open the hosts' copy of the directory: %w", seal.ErrSecret),
@@ -120,6 +154,16 @@ func (r *Run) shellFor(address string) shell {
 // take replaces the directory's shared files with those of a copy.
 func (c *Copy) take(ctx context.Context, r *Run, newest seal.Group, purpose Purpose) error {
 	plain, err := newest.Open(c.secret)
+	if errors.Is(err, seal.ErrNoSecret) && r.Reseal {
+		plain, err = newest.Open("")
+	}
+	if errors.Is(err, seal.ErrNoSecret) {
+		return Error{
+			Cause: fmt.Errorf("cannot trust the hosts' copy of the directory: %w", err),
+			Advice: "nothing was done: if seal_secret is new in " + provision.FleetFile +
+				", run 'hactl apply --reseal'; otherwise someone has removed the secret, or has forged the copy",
+		}
+	}
 	if errors.Is(err, seal.ErrSecret) {
 		return errOtherSecret("; before a --reseal, run 'hactl login' with that value")
 	}

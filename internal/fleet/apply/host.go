@@ -33,6 +33,8 @@ type host struct {
 	facts map[string]string
 	// installed has the files on the host. It is nil before the first install.
 	installed provision.Files
+	// hasParts is set if the host has a part of any sealed copy.
+	hasParts bool
 	// wanted has the host's files in the directory. It is nil if the host has left the fleet file.
 	wanted provision.Files
 	// leftover is the ID of a node on the host that is of no use, and must be set aside, or "".
@@ -122,6 +124,7 @@ func parseInspection(output string) (facts map[string]string, files provision.Fi
 	if files["ca.pem"] == "" {
 		return facts, nil, nil
 	}
+	files.RevealKeys()
 	return facts, files, nil
 }
 

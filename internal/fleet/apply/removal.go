@@ -225,6 +225,12 @@ func (r *Run) groupMayExist(name string) bool {
 func (r *Run) revoke(ctx context.Context, paths []string) error {
 	for _, path := range paths {
 		cert, err := pki.Read(path)
+		if errors.Is(err, fs.ErrNotExist) && !r.Force {
+			return Error{
+				Cause:  errors.New(path + " is missing, so that certificate would stay valid"),
+				Advice: "put the file back, or add --force, and then end all old certificates with 'hactl lockout'",
+			}
+		}
 		if errors.Is(err, fs.ErrNotExist) {
 			r.report("warning: " + path + " is missing, so it cannot be revoked")
 			continue

@@ -223,6 +223,9 @@ func TestTeam_TakesTurnsFromFreshClones(t *testing.T) {
 		bob.expectRefusal(second, "no longer has")
 		s.newOperator("ci").expectRefusal(second, "no longer has")
 
+		// Without its list, the file would still have the default key.
+		ann.expectRefusal(chatFile("v1", ""), "'keys: {default: [client-key-2]}'")
+
 		// One host alone has no secret of the directory, and two are enough.
 		for _, part := range s.machines["10.0.0.1"].parts {
 			if strings.Contains(part, "PRIVATE KEY") || len(s.machines["10.0.0.1"].parts) != 1 {
@@ -455,8 +458,8 @@ func TestLockout_RefusesToCutOffAConnectedApplication(t *testing.T) {
 }
 
 func TestSealSecret_IsNeededBesidesTheHosts(t *testing.T) {
-	t.Setenv("FLEET_SECRET", "right")
-	t.Setenv("OTHER_SECRET", "wrong")
+	t.Setenv("FLEET_SECRET", "the right one of two")
+	t.Setenv("OTHER_SECRET", "the wrong one of two")
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		file := chatFile("v1", "") + "seal_secret: {env: FLEET_SECRET}\n"
@@ -471,12 +474,14 @@ func TestSealSecret_ChangesOnlyOnPurpose(t *testing.T) {
 	secret := filepath.Join(t.TempDir(), "secret")
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		use := func(value string) { must(t, os.WriteFile(secret, []byte(value), 0o600)) }
+		use := func(value string) { must(t, os.WriteFile(secret, []byte(value+" long and random"), 0o600)) }
 		s := newSite(t)
 		plain := chatFile("v1", "")
 		file := plain + "seal_secret: {file: " + secret + "}\n"
 		ann := s.newOperator("ann")
 		ann.mustApply(plain)
+		must(t, os.WriteFile(secret, []byte("short"), 0o600))
+		ann.expectRefusal(file, "at least 16 characters")
 		use("first")
 		expectText(t, ann.mustApply(file), "with the new seal_secret")
 
@@ -498,6 +503,12 @@ func TestSealSecret_ChangesOnlyOnPurpose(t *testing.T) {
 
 		expectText(t, ann.mustApply(plain), "without a seal_secret")
 		s.newOperator("carol").expectNothingToDo(plain)
+
+		// The hosts alone could have made a copy without the secret.
+		bob.expectRefusal(file, "sealed without a secret")
+		bob.reseal = true
+		bob.overwrite = true
+		expectText(t, bob.mustApply(file), "with the new seal_secret")
 	})
 }
 

@@ -143,6 +143,9 @@ func (c clientEntry) options(l *layout, at position) (text string, err error) {
 func (p *Plan) gateKeys(l *layout) (string, error) {
 	entries := l.Keys
 	if len(entries) == 0 {
+		if at := l.root.key("keys"); at.present() {
+			return "", errLastKeyRemoved(at)
+		}
 		entries = map[string]clientEntry{defaultKeyName: clientEntry{}.with(ClientKeyFile)}
 	}
 
@@ -182,6 +185,26 @@ func (p *Plan) gateKeys(l *layout) (string, error) {
 	p.warnOfDroppedDefaultKey(clientOfKey)
 	p.recordRemovedKeys(clientOfKey)
 	return text, nil
+}
+
+// errLastKeyRemoved refuses a file whose keys were all removed. It would get the default key, which
+// may be one of them.
+func errLastKeyRemoved(at position) error {
+	return at.errorf("a fleet needs a key: to revoke the last one, write 'keys: {%[1]s: [%[2]s-2]}', "+
+		"or to keep the one in %[2]s, write 'keys: {%[1]s: [%[2]s]}'", defaultKeyName, ClientKeyFile)
+}
+
+// CheckKeysAgainst refuses a FleetFile without keys if an earlier one has listed the default key.
+func (d *Directory) CheckKeysAgainst(earlierText string) error {
+	var earlier struct {
+		Keys any `yaml:"keys"`
+	}
+	_ = yaml.Unmarshal(input.Text([]byte(earlierText)), &earlier) // it has been applied
+	hasDefaultKey := d.plan.before.clientKeys()[apikeys.Hash(d.plan.before.KeyFiles[ClientKeyFile])] != ""
+	if earlier.Keys != nil && len(d.plan.Keys) == 0 && hasDefaultKey {
+		return errLastKeyRemoved(d.plan.layout.root.key("keys"))
+	}
+	return nil
 }
 
 // offerKeyFile considers the file of one of a client's keys for p.KeyFile. file is "" if the key is

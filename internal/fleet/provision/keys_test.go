@@ -189,3 +189,16 @@ func TestKeys_ARemovedKeyFileDoesNotComeBack(t *testing.T) {
 	apply(t, dir, twoModels+"keys: {app: {file: replaced/client-key.1}}\n")
 	expect(t, get(dir, "w/client-keys"), "app: "+old)
 }
+
+func TestKeys_AnEmptyListIsRefused(t *testing.T) {
+	dir := memdir.New(t)
+	apply(t, dir, twoModels+"keys:\n  default: [client-key]\n")
+	for _, empty := range []string{"keys:\n", "keys: {}\n", "keys:\n#  default: [client-key]\n"} {
+		put(t, dir, FleetFile, twoModels+empty)
+		_, err := NewPlan(Request{Dir: dir})
+		if err == nil {
+			t.Fatalf("%q keeps the key valid", empty)
+		}
+		expect(t, err.Error(), "'keys: {default: [client-key-2]}'")
+	}
+}

@@ -33,6 +33,9 @@ var (
 	ErrTooFew = errors.New("too few shares")
 	// ErrSecret is returned if the box was sealed with another secret.
 	ErrSecret = errors.New("it was sealed with another secret")
+	// ErrNoSecret is returned if a secret is given for a box that has none. The holders alone could
+	// have made that box.
+	ErrNoSecret = errors.New("it was sealed without a secret")
 )
 
 // Box is what all holders have in common.
@@ -101,6 +104,10 @@ type Group struct {
 // Complete reports whether there are enough shares to open the box.
 func (g Group) Complete() bool { return len(g.shares) >= g.Needed() }
 
+// HasMajorityOf reports whether the box is complete, and most of that many holders have it. Complete
+// trusts the box's own number of holders, so any two could make up a box that it accepts.
+func (g Group) HasMajorityOf(holders int) bool { return g.Complete() && len(g.shares) > holders/2 }
+
 // Found returns how many shares there are.
 func (g Group) Found() int { return len(g.shares) }
 
@@ -137,8 +144,8 @@ func (g Group) Open(secret string) ([]byte, error) {
 	if g.Version != version {
 		return nil, fmt.Errorf("it has version %d, and this hactl reads %d: upgrade hactl", g.Version, version)
 	}
-	if !g.HasSecret {
-		secret = ""
+	if !g.HasSecret && secret != "" {
+		return nil, ErrNoSecret
 	}
 	aead, err := newCipher(combine(g.shares), secret)
 	if err != nil {
