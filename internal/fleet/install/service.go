@@ -163,6 +163,9 @@ func (in *installation) createDirectories(ctx context.Context, stderr io.Writer)
 	if dir == "" {
 		return undo, nil
 	}
+	if err := refuseNewLocalBackups(dir); err != nil {
+		return undo, err
+	}
 	if _, err := user.LookupGroup(backupGroup); err != nil {
 		if _, err := runTool(ctx, "groupadd", "--system", "--gid", strconv.Itoa(backupGID), backupGroup); err != nil {
 			return undo, fmt.Errorf("%w: create the group %s yourself, with the same ID on all hosts", err, backupGroup)
@@ -180,6 +183,17 @@ func (in *installation) createDirectories(ctx context.Context, stderr io.Writer)
 		backupstore.Share(dir, uid, shared)
 	}
 	return undo, nil
+}
+
+// refuseNewLocalBackups refuses to create a backup directory on the root file system, which is
+// what a forgotten mount looks like.
+func refuseNewLocalBackups(dir string) error {
+	_, err := os.Stat(dir)
+	if point, _ := backupstore.MountOf(dir); point != "/" || !errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	return fmt.Errorf("the backup directory %s would be on this host's root file system, and be lost with the host: "+
+		"mount the share, or run 'mkdir -p %[1]s' to keep backups there anyway", dir)
 }
 
 // isEmptyDir reports whether dir is an empty directory that is not open to all users, as /var/tmp
