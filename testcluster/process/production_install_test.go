@@ -98,6 +98,8 @@ func firstInstalls(s *site) {
 		"test -e /dev/nvidia-uvm -a -e /srv/cache/hf/download -a -e /var/cache/hanode/log; "+
 			"grep -x After=mnt-backups.mount "+
 			dropIns+"/install.conf")
+	key := s.on(operatorHost, "cat prod/client-key")
+	s.expect(1, "runuser -u hanode -- grep -rse HF_HOME -e "+key+" /etc/hanode | wc -l | grep -x 0", 0)
 	s.awaitHealthy()
 }
 

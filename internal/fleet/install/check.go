@@ -43,7 +43,7 @@ func (p *Plan) check(ctx context.Context, units []Unit, work string, stderr io.W
 		}
 		var undo func()
 		if undo, err = in.createDirectories(ctx, stderr); err == nil {
-			err = in.checkInSandbox(ctx, work, stderr)
+			err = in.checkInSandbox(ctx, p.secret, work, stderr)
 		}
 		defer func() {
 			if err != nil {
@@ -119,7 +119,7 @@ StandardError=inherit
 
 // checkInSandbox checks the new files as the service's user, with its environment, and in its
 // sandbox, including the operator's own drop-ins. work is a private directory.
-func (in *installation) checkInSandbox(ctx context.Context, work string, stderr io.Writer) error {
+func (in *installation) checkInSandbox(ctx context.Context, secret rootOnly, work string, stderr io.Writer) error {
 	stage := filepath.Join(work, "etc")
 	output := filepath.Join(work, "check.log")
 	defer func() {
@@ -131,7 +131,7 @@ func (in *installation) checkInSandbox(ctx context.Context, work string, stderr 
 	}
 	for path, data := range in.files {
 		if name, ok := strings.CutPrefix(path, configDir+"/"); ok {
-			if err := installedFile(path, data).write(filepath.Join(stage, name)); err != nil {
+			if err := secret.file(path, data).write(filepath.Join(stage, name)); err != nil {
 				return err
 			}
 		}
@@ -141,8 +141,13 @@ func (in *installation) checkInSandbox(ctx context.Context, work string, stderr 
 		return err
 	}
 	text = strings.NewReplacer("%%", "%%", "%i", string(in.unit)).Replace(text)
-	text = strings.ReplaceAll(text, filepath.Join(in.unit.configDir(), config.EnvFile),
-		filepath.Join(stage, string(in.unit), config.EnvFile))
+	if err := in.checkPassesSecrets(text); err != nil {
+		return err
+	}
+	for _, name := range []string{config.EnvFile, config.SecretsFile} {
+		text = strings.ReplaceAll(text, filepath.Join(in.unit.configDir(), name),
+			filepath.Join(stage, string(in.unit), name))
+	}
 	text += fmt.Sprintf(checkOverrides, stage, output, in.unit.configDir())
 	name := filepath.Base(work) + "-check" + string(in.unit) + ".service"
 	path := filepath.Join("/run/systemd/system", name)

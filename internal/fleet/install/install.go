@@ -20,6 +20,7 @@
 // Drain and Resume take the host's servers out of service, and bring them back (drain.go).
 //
 // A manifest lists what was installed, which tells an operator's edits from ours (manifest.go).
+// No model server can read the installed secrets (secrets.go).
 package install
 
 import (
@@ -120,9 +121,19 @@ func Upgrade(ctx context.Context, force Force, stdout io.Writer) error {
 	if err := refuseOlderRelease(ctx, next.Order); err != nil {
 		return err
 	}
+	secrets, err := readInstalledSecrets(ctx)
+	if err != nil {
+		return err
+	}
 
+	if err := secrets.pass(); err != nil {
+		return err
+	}
 	err = inWorkDir(func(work string) error { return applyDetached(ctx, next, work, stdout) })
 	if err != nil {
+		return err
+	}
+	if err := secrets.hide(); err != nil {
 		return err
 	}
 	fmt.Fprintln(stdout, "all running nodes of this host have version", build.Version())

@@ -6,10 +6,7 @@ package install
 
 import (
 	"bytes"
-	"path/filepath"
 	"time"
-
-	"github.com/hastate/hastate/internal/fleet/provision"
 )
 
 // keysTakeEffect is how long a gate that is not reloaded needs to use a new keys file. It reads the
@@ -18,8 +15,7 @@ const keysTakeEffect = 3 * time.Second
 
 // keysDelay returns how long after writing the next files the host may still refuse a new key.
 func keysDelay(previous, next map[string]*hostFile) time.Duration {
-	path := filepath.Join(configDir, provision.GateKeysFile)
-	before, after := previous[path], next[path]
+	before, after := previous[gateKeysPath], next[gateKeysPath]
 	if before == nil || after == nil || bytes.Equal(before.Data, after.Data) {
 		return 0
 	}

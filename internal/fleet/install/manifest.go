@@ -57,7 +57,7 @@ func installedPaths() (paths []string) {
 // generated ones and for the package's configuration, which has no node ID.
 func (p *Plan) replaced() (paths []string) {
 	for _, path := range slices.Sorted(maps.Keys(p.files)) {
-		if path == manifestPath || strings.HasPrefix(path, unitDir+"/") {
+		if strings.HasPrefix(filepath.Base(path), ".") || strings.HasPrefix(path, unitDir+"/") {
 			continue
 		}
 		o := (config.Options{})

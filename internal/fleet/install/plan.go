@@ -36,6 +36,8 @@ type Plan struct {
 	files map[string][]byte
 	// nodes begin with the host's own.
 	nodes []*installation
+	// secret is which of the files only root may read.
+	secret rootOnly
 }
 
 // installation is one node of a Plan, whose files it shares.
@@ -82,6 +84,10 @@ func (p *Plan) read(ctx context.Context, validate Validate, stderr io.Writer) er
 			return unit.explain(err)
 		}
 		p.nodes = append(p.nodes, in)
+	}
+	p.secret, err = hideSecrets(p.files, append(servers, HostUnit))
+	if err != nil {
+		return err
 	}
 	warnOfOlderRevision(revision.Parse(p.nodes[0].options.FleetRevision), stderr)
 	installed, _ := os.ReadFile(manifestPath) // there is none at first

@@ -126,7 +126,7 @@ func (p *Plan) change(ctx context.Context) change {
 		if err != nil || !bytes.Equal(old, data) {
 			changed[filepath.Dir(path)] = true
 		}
-		next.Files[path] = installedFile(path, data)
+		next.Files[path] = p.secret.file(path, data)
 	}
 	var first, starting, reloading, last []Unit
 	for _, in := range p.nodes {

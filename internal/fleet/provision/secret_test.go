@@ -51,6 +51,8 @@ func TestSecretVariables(t *testing.T) {
 	t.Setenv("OTHER", "s3cret")
 	file, _, err := parseFile("fleet.yaml", []byte(`
 hosts: [a, b, c]
+seal_secret: {env: SEAL}
+backup_to: s3://bucket
 keys: {shop: {env: SHOP}, batch: [{env: BATCH}]}
 models:
   chat:
@@ -59,7 +61,9 @@ models:
     env: {PATH: {env: PATH}, HF_HOME: {env: CACHE}, PASSWORD: {env: NUMBER}, PLAIN: text}
     per_host: {a: {env: {LICENSE: {env: OTHER}}}}
 `))
-	if got := strings.Join(file.SecretVariables(), " "); err != nil || got != "BATCH NUMBER OTHER SHOP" {
+	t.Setenv("AWS_SESSION_TOKEN", "s3cret")
+	got := strings.Join((&Plan{File: file}).SecretVariables(), " ")
+	if err != nil || !strings.HasSuffix(got, "AWS_SESSION_TOKEN BATCH NUMBER OTHER SEAL SHOP") {
 		t.Errorf("got %q, %v", got, err)
 	}
 }

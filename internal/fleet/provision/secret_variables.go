@@ -5,14 +5,30 @@ package provision
 import (
 	"os"
 	"slices"
+
+	"github.com/hastate/hastate/internal/security/confine"
 )
 
 // basicVariables are needed by every process, even if one model refers to them.
 var basicVariables = []string{"PATH", "HOME", "USER", "LANG", "TMPDIR", "LD_LIBRARY_PATH", "PYTHONPATH"}
 
-// SecretVariables returns the variables of this process from which the file takes clients' keys and
-// servers' secrets, sorted. It leaves out those that clearly hold a setting, such as a path.
+// SecretVariables returns the variables of this process that have the fleet's secrets, sorted: the
+// file's own, and the credentials that backups would use.
+func (p *Plan) SecretVariables() []string {
+	names := p.File.SecretVariables()
+	if p.backsUpToS3() && p.credentials == nil {
+		names = append(names, confine.AWSCredentials()...)
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// SecretVariables returns the variables of this process from which the file takes its secrets,
+// sorted. It leaves out those that clearly hold a setting, such as a path.
 func (f File) SecretVariables() (names []string) {
+	if f.SealSecret.Env != "" {
+		names = append(names, f.SealSecret.Env)
+	}
 	for _, client := range f.Keys {
 		for _, key := range client.Keys {
 			if key.Env != "" {

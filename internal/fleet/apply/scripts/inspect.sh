@@ -55,7 +55,7 @@ print_file() {
   esac
 }
 
-for file in "$CONFIG_DIR"/.installed "$CONFIG_DIR"/* "$CONFIG_DIR"/*/*; do
+for file in "$CONFIG_DIR"/.installed "$CONFIG_DIR"/.client-keys "$CONFIG_DIR"/* "$CONFIG_DIR"/*/*; do
   if [ -f "$file" ]; then
     print_file "$file"
   fi
