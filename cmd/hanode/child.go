@@ -151,6 +151,9 @@ func newWorker(o config.Options, cfg *node.Config) (*server, error) {
 // openServer completes a server's configuration from the options, and opens its log.
 func openServer(o config.Options, log *slog.Logger, cfg child.Config) (*server, error) {
 	c := o.Child
+	if err := o.CheckServerCredentials(); err != nil {
+		return nil, err
+	}
 	mark, err := filepath.Abs(o.DataDir)
 	if err != nil {
 		return nil, fmt.Errorf("resolve the data directory: %w", err)
@@ -176,6 +179,7 @@ func openServer(o config.Options, log *slog.Logger, cfg child.Config) (*server, 
 	cfg.StartTimeout = c.StartTimeout
 	cfg.StopTimeout = c.StopTimeout
 	cfg.SpareGPUs = c.SpareGPUs
+	cfg.Withheld = o.SecretVariables()
 	cfg.Check = s.check
 	cfg.Output = child.Lines(s.output, prefix)
 	cfg.Logger = log

@@ -25,7 +25,8 @@ var serviceLink = regexp.MustCompile(
 // sets nothing. They are no error: others choose names, too, and an environment may be written for
 // a newer version.
 func unknownVariables(environ []string, flags *pflag.FlagSet) []string {
-	var known, lines []string
+	var lines []string
+	known := []string{config.SecretsVariable}
 	flags.VisitAll(func(f *pflag.Flag) {
 		if f.Name != "help" {
 			known = append(known, config.EnvName(f.Name))

@@ -24,6 +24,7 @@ import (
 	"github.com/hastate/hastate/internal/hanode/console"
 	"github.com/hastate/hastate/internal/hanode/reloader"
 	"github.com/hastate/hastate/internal/reload"
+	"github.com/hastate/hastate/internal/security/confine"
 )
 
 // Exit codes.
@@ -45,6 +46,9 @@ func main() {
 		os.Exit(code)
 	}
 	if os.Getpid() == 1 && slices.Contains(os.Args[1:], "run") {
+		if len(confine.AWSCredentials()) > 0 {
+			confine.HideProcess() // it has the node's variables too
+		}
 		code, err := reload.RunAsInit(os.Args)
 		if err != nil {
 			console.PrintError(os.Stderr, err)

@@ -19,6 +19,7 @@ import (
 	"github.com/hastate/hastate/internal/base/priority"
 	"github.com/hastate/hastate/internal/hanode/config"
 	"github.com/hastate/hastate/internal/hanode/reloader"
+	"github.com/hastate/hastate/internal/security/confine"
 	"github.com/hastate/hastate/node"
 )
 
@@ -164,6 +165,10 @@ func runNode(ctx context.Context, o config.Options, stdout, stderr io.Writer) er
 			"error", err)
 	}
 	defer priority.ThrottleSysmon()()
+	if names := o.SecretVariables(); len(names) > 0 {
+		confine.HideProcess() // only now, because the priority is set in /proc/self
+		cfg.Logger.Info("no model server gets these variables", "names", names)
+	}
 	traces, err := openTraces(ctx, &cfg)
 	if err != nil {
 		return usageError{err}

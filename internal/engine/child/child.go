@@ -69,6 +69,8 @@ type Config struct {
 	// StartTimeout is how long it may take to get ready: then it is ended, which counts as a crash.
 	// 0: there is no limit. Who attaches the server looks after it.
 	StartTimeout time.Duration
+	// Withheld are the names of this process's variables that the server does not get.
+	Withheld []string
 	// Check tells whether the server could start again. It may be nil. The caller runs it.
 	Check *StartCheck
 	// Output gets what the server prints; nil: nobody does. It must not wait for a reader.

@@ -57,14 +57,23 @@ func serverEnviron(command []string) []string {
 	return append(environ, "PATH="+strings.TrimSuffix(bin+":"+os.Getenv("PATH"), ":"))
 }
 
+// inheritedEnviron is this process's environment without the withheld variables. The keeper does
+// not get them either, because the server can read the keeper's.
+func (c *Child) inheritedEnviron() []string {
+	return slices.DeleteFunc(os.Environ(), func(variable string) bool {
+		name, _, _ := strings.Cut(variable, "=")
+		return slices.Contains(c.cfg.Withheld, name)
+	})
+}
+
 // notForServer matches hanode's own variables, and those that systemd or a shell sets for each
 // command.
 var notForServer = regexp.MustCompile(`^(?:(?:HANODE_|SYSTEMD_|WATCHDOG_|MEMORY_PRESSURE_|LISTEN_|MAINPID|MANAGERPID|` +
 	`SUDO_|SSH_|XDG_SESSION_)\w*|NOTIFY_SOCKET|INVOCATION_ID|JOURNAL_STREAM|_|SHLVL|PWD|OLDPWD)=`)
 
 // changedVariables returns the names of the variables that a keeper started now would get
-// differently from a running one.
-func changedVariables(keeper int) (names []string) {
+// differently from a running one. A withheld one is no reason for a restart.
+func changedVariables(keeper int, withheld ...string) (names []string) {
 	p, err := procfs.NewProc(keeper)
 	if err != nil {
 		return nil
@@ -76,7 +85,8 @@ func changedVariables(keeper int) (names []string) {
 	now := os.Environ()
 	for _, v := range slices.Concat(before, now) {
 		name, _, _ := strings.Cut(v, "=")
-		if slices.Contains(before, v) != slices.Contains(now, v) && !notForServer.MatchString(v) {
+		isForServer := !notForServer.MatchString(v) && !slices.Contains(withheld, name)
+		if isForServer && slices.Contains(before, v) != slices.Contains(now, v) {
 			names = append(names, name)
 		}
 	}

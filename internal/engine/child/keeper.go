@@ -23,6 +23,7 @@ import (
 	"github.com/hastate/hastate/internal/base/proc"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/engine/container"
+	"github.com/hastate/hastate/internal/security/confine"
 )
 
 const (
@@ -186,6 +187,12 @@ func (k *keeper) start(mark, nice, path string, argv []string) (int, error) {
 		// Raw sockets are for the node's virtual address. This fails only where there are no
 		// ambient capabilities.
 		_ = unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_LOWER, unix.CAP_NET_RAW, 0, 0)
+		// A container's runtime keeps it apart.
+		if !k.inContainer {
+			if err := confine.Thread(); err != nil {
+				k.report("trouble", fmt.Errorf("cannot hide other models' variables from the model server: %w", err))
+			}
+		}
 		pid, err := syscall.ForkExec(path, argv, attr)
 		k.group = pid
 		started <- err

@@ -64,7 +64,7 @@ func newLife(keeper *os.Process, command []string, orders, reports, output *os.F
 func (c *Child) begin() (*life, error) {
 	command, err := c.command()
 	path := c.path
-	var environ []string // nil is that of this process
+	environ := c.inheritedEnviron()
 	if order := c.worker.due; order != nil {
 		c.worker.due = nil
 		command = order.GetCommand()

@@ -8,7 +8,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"syscall"
@@ -180,7 +179,7 @@ func lastError(lines []string) string {
 
 // rankEnviron returns the environment for an order to start.
 func (c *Child) rankEnviron(order *peerpb.OrderRankRequest) []string {
-	own := slices.DeleteFunc(os.Environ(), func(variable string) bool {
+	own := slices.DeleteFunc(c.inheritedEnviron(), func(variable string) bool {
 		name, _, _ := strings.Cut(variable, "=")
 		return slices.Contains(c.cfg.Head.Variables, name)
 	})

@@ -24,6 +24,10 @@ import (
 
 // NodeConfig turns what people wrote into what the node takes.
 func NodeConfig(o Options, logTo io.Writer) (node.Config, error) {
+	o, err := o.withPassedSecrets()
+	if err != nil {
+		return node.Config{}, err
+	}
 	profile, err := election.ProfileByName(o.Profile)
 	if err != nil {
 		return node.Config{}, err
