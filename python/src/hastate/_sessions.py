@@ -177,7 +177,12 @@ class SessionOperations:
         The timeout applies to each page.
         """
         request = pb.FindRequest(
-            group=self.group, prefix=prefix, labels=labels, page_size=PAGE_SIZE, keys_only=keys_only, level=_level(local)
+            group=self.group,
+            prefix=prefix,
+            labels=labels,
+            page_size=PAGE_SIZE,
+            keys_only=keys_only,
+            level=_level(local),
         )
         # The messages of Find extend those of List, which every node has.
         method = "SessionService/Find" if labels else "SessionService/List"
