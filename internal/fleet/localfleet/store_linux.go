@@ -13,6 +13,7 @@ import (
 
 	"github.com/hastate/hastate/internal/backup"
 	"github.com/hastate/hastate/internal/base/fsutil"
+	"github.com/hastate/hastate/internal/cluster/divergence"
 )
 
 // Names in the directory of a store.
@@ -87,6 +88,8 @@ func (s store) setAside() error {
 			dirs = append(dirs, s.path(nodesDir, entry.Name()))
 		}
 	}
+	hasDiverged := slices.ContainsFunc(dirs, divergence.IsMarked)
+	dirs = slices.DeleteFunc(dirs, divergence.IsMarked)
 
 	archive, err := os.OpenFile(s.path(nodesDir, archiveFile), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
@@ -95,6 +98,9 @@ func (s store) setAside() error {
 	saved, err := backup.SaveStopped(dirs, archive)
 	if err = errors.Join(err, archive.Sync(), archive.Close()); err != nil {
 		return errors.Join(err, os.Remove(archive.Name()))
+	}
+	if !saved && hasDiverged {
+		return fmt.Errorf("%s has only data that has diverged", s.path(nodesDir))
 	}
 	if !saved {
 		return os.RemoveAll(s.path(nodesDir))
