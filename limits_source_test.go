@@ -32,6 +32,7 @@ type limitFinder struct {
 }
 
 func limitsInGo(t *testing.T) []limit {
+	t.Helper()
 	f := &limitFinder{t: t, constants: map[string]ast.Expr{}}
 	files := productFiles(t)
 	for _, file := range files {

@@ -45,6 +45,7 @@ func TestTableOfLimitsMatchesTheCode(t *testing.T) {
 
 // documentedLimits returns, for each name, the second cells of its rows.
 func documentedLimits(t *testing.T) map[string][]string {
+	t.Helper()
 	_, section, _ := strings.Cut(prose(t, "docs/performance.md"), "\n## Limits\n")
 	section, _, _ = strings.Cut(section, "\n## ")
 	limits := map[string][]string{}
@@ -79,6 +80,7 @@ func (l limit) statedBy(cell string) bool {
 }
 
 func limitsInPython(t *testing.T) (limits []limit) {
+	t.Helper()
 	paths, _ := filepath.Glob("python/src/hastate/*.py") // the pattern is valid
 	for _, path := range paths {
 		source, err := os.ReadFile(path)
