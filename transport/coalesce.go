@@ -33,7 +33,7 @@ func (s *service) AppendPipeline(
 	in := make(chan arrival, receiveAhead)
 	// The goroutine ends with the stream's context, which gRPC ends when this
 	// function returns.
-	if !s.t.start(func() { receiveAppends(stream, from, in) }) {
+	if !s.t.start(func() { receiveAppends(stream, from, s.t.opts.Guard, in) }) {
 		return s.t.stopping()
 	}
 	c := &coalescer{
@@ -55,6 +55,7 @@ type arrival struct {
 func receiveAppends(
 	stream grpc.BidiStreamingServer[peerpb.AppendPipelineRequest, peerpb.AppendPipelineResponse],
 	from raft.ServerID,
+	guard Guard,
 	in chan<- arrival,
 ) {
 	for {
@@ -64,6 +65,11 @@ func receiveAppends(
 			a.err = err
 		} else {
 			a.request, a.err = appendRequest(from, msg.GetAppend())
+		}
+		if a.err == nil {
+			if err := guard.CheckAppend(from, a.request, 0); err != nil {
+				a.err = unavailable(err)
+			}
 		}
 		select {
 		case in <- a:
@@ -128,6 +134,9 @@ func (c *coalescer) serve(ctx context.Context, b *batch) error {
 		return err
 	}
 	resp, err := as[*raft.AppendEntriesResponse](c.t.await(ctx, answer))
+	if err == nil && resp.Success {
+		c.t.opts.Guard.Accepted(b.merged)
+	}
 	alone := len(b.requests) == 1
 	if alone && err != nil {
 		return err

@@ -141,8 +141,8 @@ func (s *service) append(ctx context.Context, in *peerpb.AppendEntriesRequest) (
 	if err != nil {
 		return nil, err
 	}
-	if resp.Success && !isHeartbeat(r) {
-		s.t.opts.Guard.Matched(r.Term)
+	if resp.Success {
+		s.t.opts.Guard.Accepted(r)
 	}
 	return appendResponseToProto(resp), nil
 }

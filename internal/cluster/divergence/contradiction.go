@@ -52,15 +52,20 @@ func (g *Guard) contradiction(index, term uint64, sum func() uint64) string {
 		return ""
 	}
 	// Below the end of a received state, the log may have entries that were never committed.
-	wasApplied := index <= applied && index > g.Dir.Snapshots.Covers()
-	if own.Term != term && wasApplied {
+	if own.Term != term && index <= applied && index > g.Dir.Snapshots.Covers() {
 		return fmt.Sprintf("has entry %d of term %d, but this node has applied one of term %d", index, term, own.Term)
 	}
-	if own.Term == term && differ(checksum(&own), sum()) {
+	if own.Term == term && differs(&own, sum()) {
 		return fmt.Sprintf("has a different entry %d of term %d", index, term)
 	}
 	return ""
 }
 
-// differ reports whether two checksums are known and not the same.
-func differ(a, b uint64) bool { return a != 0 && b != 0 && a != b }
+// differs reports whether an entry is known not to have a checksum.
+func differs(entry *raft.Log, sum uint64) bool {
+	if sum == 0 {
+		return false
+	}
+	own := checksum(entry)
+	return own != 0 && own != sum
+}

@@ -133,9 +133,13 @@ func (g *Guard) CheckCandidate(from raft.ServerID) error {
 	return nil
 }
 
-// Matched implements transport.Guard.
-func (g *Guard) Matched(term uint64) {
-	for known := g.matched.Load(); known < term && !g.matched.CompareAndSwap(known, term); {
+// Accepted implements transport.Guard. An append that ends before the state does shows nothing.
+func (g *Guard) Accepted(r *raft.AppendEntriesRequest) {
+	applied, _ := g.Dir.State.Applied()
+	if end := r.PrevLogEntry + uint64(len(r.Entries)); end == 0 || end < applied {
+		return
+	}
+	for known := g.matched.Load(); known < r.Term && !g.matched.CompareAndSwap(known, r.Term); {
 		known = g.matched.Load()
 	}
 }
