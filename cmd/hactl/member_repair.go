@@ -12,6 +12,7 @@ import (
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -81,8 +82,12 @@ func isBack(ctx context.Context, c *client.Client, node string, voter bool) bool
 	ctx, cancel := context.WithTimeout(ctx, client.DefaultTimeout)
 	defer cancel()
 	resp, err := callOn(ctx, c, client.Repeatable,
-		unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.ListMembers, &pb.ListMembersRequest{}))
-	return err == nil && slices.ContainsFunc(resp.GetMembers(), func(m *pb.Member) bool {
+		unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.Status, &pb.StatusRequest{AskOthers: true}))
+	behind := slices.ContainsFunc(resp.GetProblemDetails(), func(detail *pb.Problem) bool {
+		p := problem.FromProto(detail)
+		return p.Code == problem.NodeBehind && p.Node == node
+	})
+	return err == nil && !behind && slices.ContainsFunc(resp.GetMembers(), func(m *pb.Member) bool {
 		hasRole := !voter || m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER
 		return m.GetNodeId() == node && m.GetReachable() && m.GetAppliedIndex() > 0 && hasRole
 	})
