@@ -179,7 +179,7 @@ func (r *run) checkLeases(ops []record.Op, proof check.ProofInput) error {
 	if !r.broken() {
 		r.add(check.Proof(proof))
 	}
-	led, err := leaders(filepath.Join(r.dir, "logs"))
+	led, err := leaders(filepath.Join(r.dir, "logs"), r.stage.splits.forgottenTerms...)
 	if err != nil {
 		return err
 	}

@@ -72,6 +72,7 @@ func faults() []fault {
 	return slices.Concat(
 		processFaults(), networkFaults(), diskFaults(), clockFaults(), memberFaults(), lateFaults(), modelFaults(),
 		operatorFaults(), recoveryFaults(), failsafeFaults(), grayFaults(), hostFaults(), fullDiskFaults(),
+		divergenceFaults(),
 	)
 }
 

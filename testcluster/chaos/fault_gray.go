@@ -182,7 +182,9 @@ func (s *stage) breakPrimary(ctx context.Context, inject func(*rig.Host) error) 
 
 // applicable removes the faults that need the other kind of deployment.
 func applicable(all []fault, gates bool) ([]fault, error) {
-	needGRPCServer := []string{"kill-model", "pause-model", "late-promote", "late-grant", "cut-uncounted", "pause-lost"}
+	needGRPCServer := []string{
+		"kill-model", "pause-model", "late-promote", "late-grant", "cut-uncounted", "pause-lost", "older-copy",
+	}
 	left := slices.DeleteFunc(slices.Clone(all), func(f fault) bool {
 		if gates {
 			return f.family == modelFamily || slices.Contains(needGRPCServer, f.kind)

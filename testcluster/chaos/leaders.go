@@ -19,8 +19,9 @@ import (
 // of two leaders in one term (hashicorp/raft#695) as long as they agree.
 var leading = regexp.MustCompile(`msg=leading node=(\S+) term=(\d+)`)
 
-// leaders checks that no term had two leaders, by what the nodes have logged.
-func leaders(dir string) ([]record.Violation, error) {
+// leaders checks that no term had two leaders, by what the nodes have logged. Terms whose
+// votes were forgotten do not count.
+func leaders(dir string, forgotten ...string) ([]record.Violation, error) {
 	paths, err := filepath.Glob(filepath.Join(dir, "*.log"))
 	if err != nil {
 		return nil, err
@@ -54,7 +55,7 @@ func leaders(dir string) ([]record.Violation, error) {
 		})
 	}
 	for _, term := range slices.Sorted(maps.Keys(of)) {
-		if nodes := slices.Sorted(maps.Keys(of[term])); len(nodes) > 1 {
+		if nodes := slices.Sorted(maps.Keys(of[term])); len(nodes) > 1 && !slices.Contains(forgotten, term) {
 			found = append(found, record.Violation{
 				Check: "one-leader",
 				Text:  fmt.Sprintf("term %s was led by %s", term, strings.Join(nodes, " and ")),

@@ -167,7 +167,7 @@ func (r *run) chapter(ctx context.Context) (more bool, err error) {
 		Think:       r.o.think,
 		Servers:     r.stage.servers(),
 		Prefix:      fmt.Sprintf("c%d-", r.chapters),
-		DialOptions: r.stage.dial(),
+		DialOptions: append(r.stage.dial(), r.stage.splits.dialOptions()...),
 		NoCallers:   r.o.gates,
 	})
 	if err != nil {
@@ -252,6 +252,7 @@ func (r *run) round(ctx context.Context) error {
 		picked = d.pick(r.faults, r.o.pairs)
 		r.breakAll(ctx, d, picked, &f)
 	}
+	r.add(r.stage.splits.violations)
 	f.Healed = clock.Boot{}.Now()
 	if err := r.stage.heal(ctx); err != nil {
 		return fmt.Errorf("round %d (%s): put it right: %w", f.Round, f.What, err)

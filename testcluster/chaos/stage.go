@@ -53,7 +53,8 @@ type stage struct {
 	// resets are the hosts, by index, whose connections with clients this round has reset.
 	resets []int
 	// ended are processes that ended by themselves; the run looks and empties it.
-	ended []exited
+	ended  []exited
+	splits splits
 	// joined counts the nodes that were ever made, for their names.
 	joined int
 	// dir is the folder of the run.

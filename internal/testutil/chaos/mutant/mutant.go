@@ -76,7 +76,7 @@ type Change struct {
 func List() []Mutant {
 	return slices.Concat(
 		leaseMutants, failsafeMutants, holderMutants, gateMutants, fencingMutants, durabilityMutants, damageMutants,
-		readMutants, onceMutants, watchMutants, modelMutants, raftMutants, spaceMutants,
+		readMutants, onceMutants, watchMutants, modelMutants, raftMutants, spaceMutants, divergenceMutants,
 	)
 }
 
