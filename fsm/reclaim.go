@@ -59,7 +59,7 @@ func (m *Machine) StoredBytes(group, id string) int {
 	if session, known := m.sessionAboveFile(m.index.at(n)); known {
 		return proto.Size(session)
 	}
-	return int(m.index.at(n).place.bytes) - len(key) - storedOverhead
+	return int(m.index.at(n).bytes) - len(key) - storedOverhead
 }
 
 // ErrWritesWaiting means that Reclaim has given way to new changes. Call it again later.

@@ -197,10 +197,10 @@ func (f *troubledFleet) fillDisk() {
 	if err := syscall.Mount("tmpfs", f.disk, "tmpfs", syscall.MS_REMOUNT, used); err != nil {
 		f.t.Fatal(err)
 	}
-	fill(f.t, f.disk)
 
 	value := strings.Repeat("x", 60<<10)
 	eventuallyWithin(f.t, startTimeout, "a write to fail", func() error {
+		fill(f.t, f.disk) // again, because the nodes release their ballast
 		r := f.run("session", "put", "filler", value, "--group", "chat")
 		for _, node := range f.victims {
 			if !strings.Contains(node.Tail(), "storage is stalled") {
