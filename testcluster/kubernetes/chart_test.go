@@ -191,11 +191,11 @@ func TestChart_Values(t *testing.T) {
 		"exposed server": {"--set server.env[0].name=OLLAMA_HOST,server.env[0].value=0.0.0.0,server.allowExposed=true", nil},
 		"ephemeral models": {"--set models.size=1Gi,models.ephemeral=true", map[string]any{
 			"StatefulSet/llm spec.volumeClaimTemplates.1":                                   absent,
-			pod + "volumes.4.ephemeral.volumeClaimTemplate.spec.resources.requests.storage": "1Gi",
+			pod + "volumes.5.ephemeral.volumeClaimTemplate.spec.resources.requests.storage": "1Gi",
 		}},
 		"shared models": {"--set models.existingClaim=weights", map[string]any{
-			pod + "volumes.4.persistentVolumeClaim.claimName": "weights",
-			server + "volumeMounts.5.mountPath":               "/models",
+			pod + "volumes.5.persistentVolumeClaim.claimName": "weights",
+			server + "volumeMounts.6.mountPath":               "/models",
 		}},
 		"plain readiness": {
 			"--set readinessProbe.httpGet.path=/readyz",

@@ -28,13 +28,14 @@ var nodejsPath = flag.String("nodejs", "", "Node.js program for TestClients; emp
 
 const clientRoutes = `
 gate:
+  buffer_text: true
   routes:
     - {path: /always, strip_path: true, resume: always}
-    - {}
+    - {resume: auto}
 `
 
 // TestClients interrupts the requests of real SDKs (testcluster/clients) to real model servers.
-// With `resume: always` every response must be whole. By default, one that cannot be continued may
+// With `resume: always` every response must be whole. With `auto`, one that cannot be continued may
 // instead end in an error. None may be wrong.
 func TestClients(t *testing.T) {
 	if *nodejsPath == "" || *llamaServerPath == "" || *ollamaPath == "" {

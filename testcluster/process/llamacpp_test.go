@@ -32,7 +32,7 @@ gate:
     - {path: /any, strip_path: true, resume: any}
     - {path: /same, strip_path: true, resume: same}
     - {path: /off, strip_path: true, resume: "off"}
-    - {}
+    - {resume: auto}
 `
 
 // llamas are three nodes that have each started a real llama-server.

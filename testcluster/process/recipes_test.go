@@ -72,6 +72,43 @@ func (r recipe) check(t *testing.T, printed string) {
 
 // TestRecipes follows each page in docs/recipes on hosts with systemd and ssh.
 func TestRecipes(t *testing.T) {
+	const noPackage = ""
+	forEachRecipe(t, noPackage, func(s *site, name string, r recipe) {
+		script := read(s.t, "testdata/reader.sh") + r.script
+		// Some pages promise more than their commands show.
+		if checks, err := os.ReadFile("testdata/recipes/" + name + ".sh"); err == nil {
+			script += read(s.t, "testdata/recipes/lose_host.sh") + string(checks)
+		}
+		r.check(s.t, s.follow(script))
+	})
+}
+
+// TestRecipesUpgrade follows each page with the last release, up to its application gate. It then
+// upgrades that fleet under load, without an edit.
+func TestRecipesUpgrade(t *testing.T) {
+	chat := func(model string) string {
+		return `/v1/chat/completions '{"model": "` + model +
+			`", "max_tokens": 20, "messages": [{"role": "user", "content": "Hello"}]}'`
+	}
+	requests := map[string]string{
+		"more-models-than-gpus":  chat("qwen3"),
+		"one-model-across-hosts": chat("big"),
+		"python-model":           `/predict '{"input": 21}'`,
+		"stateful-go-server":     "/notes/ann text=one",
+	}
+	forEachRecipe(t, *previousPackage, func(s *site, name string, r recipe) {
+		const startGate = "hanode gate prod/app-gate\n"
+		install, _, _ := strings.Cut(r.script, startGate)
+		install = strings.ReplaceAll(install, "hastate_*_linux_amd64.deb", "/srv/first.deb")
+		script := read(s.t, "testdata/reader.sh") + read(s.t, "testdata/recipes/upgrade_under_load.sh") +
+			install + startGate + "upgrade_under_load " + cmp.Or(requests[name], chat("chat"))
+		recipe{output: []string{"no request of … failed"}}.check(s.t, s.follow(script))
+	})
+}
+
+// forEachRecipe runs a test for each page, on hosts that have its prerequisites and the package deb.
+func forEachRecipe(t *testing.T, deb string, test func(s *site, name string, r recipe)) {
+	t.Helper()
 	if *hostImage == "" || *whisperServerPath == "" {
 		t.Skip("it needs root, the hosts' image and real servers: use make test-recipes")
 	}
@@ -100,18 +137,12 @@ func TestRecipes(t *testing.T) {
 			if strings.Contains(r.script, "10.0.0.4") {
 				hosts = append(hosts, 4)
 			}
-			s := newSite(t, "", hosts, binds...)
+			s := newSite(t, deb, hosts, binds...)
 			for _, host := range hosts {
 				s.on(host, "systemctl set-environment LLAMA_ARG_THREADS=1")
 			}
 			s.on(operatorHost, "ln -s /srv/notes /srv/speech.wav .")
-
-			script := read(t, "testdata/reader.sh") + r.script
-			// Some pages promise more than their commands show.
-			if checks, err := os.ReadFile("testdata/recipes/" + name + ".sh"); err == nil {
-				script += read(t, "testdata/recipes/lose_host.sh") + string(checks)
-			}
-			r.check(t, s.follow(script))
+			test(s, name, r)
 		})
 	}
 }

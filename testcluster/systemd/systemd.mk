@@ -36,11 +36,11 @@ test-across: host-image production-package ## as root: servers across hosts in r
 test-team: host-image production-package $(PREVIOUS_PACKAGE) ## as root: operators take turns and lock others out, and certificates are renewed and expire, under load; RUN=Renews
 	$(PRODUCTION_TEST) -run '^TestProduction_Team$(RUN)' $(PRODUCTION_ARGS)
 
-test-recipes: host-image production-package ## as root: the files and commands of docs/recipes, with real servers; RUN=python-model
+test-recipes: host-image production-package $(if $(UPGRADE),$(PREVIOUS_PACKAGE)) ## as root: the files and commands of docs/recipes, with real servers; RUN=python-model, UPGRADE=1
 	@llama=$$(scripts/model-server.sh llama-server) && whisper=$$(scripts/model-server.sh whisper-server) && \
 		speech=$$(testcluster/workloads/install.sh speech) && python/scripts/environment.sh >/dev/null && \
 		ollama=$$(scripts/model-server.sh ollama) && litellm=$$(testcluster/workloads/install.sh litellm) && \
-		$(PRODUCTION_TEST) -run '^TestRecipes$$/$(RUN)' $(PRODUCTION_ARGS) -llama-server "$$llama" -whisper-server "$$whisper" -speech "$$speech" \
+		$(PRODUCTION_TEST) -run '^TestRecipes$(if $(UPGRADE),Upgrade)$$/$(RUN)' $(PRODUCTION_ARGS) -llama-server "$$llama" -whisper-server "$$whisper" -speech "$$speech" \
 		-ollama "$$ollama" -litellm "$$litellm"
 
 test-production: host-image production-package $(PREVIOUS_PACKAGE) testcluster/clients/node_modules/.package-lock.json ## the same, docs/production.md and upgrades with real servers; RUN=Servers/ollama, VLLM_ENV

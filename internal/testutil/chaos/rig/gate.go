@@ -67,7 +67,7 @@ func (h *Host) gateArgs(id string, start int) ([]string, error) {
 	server := net.JoinHostPort(h.local, strconv.Itoa(modelHTTP))
 	return slices.Concat([]string{
 		"--tls-ca", r.pkiFile("ca.pem"), "--tls-cert", cert, "--tls-key", key,
-		"--gate-listen", h.Gate(), "--gate-tls-cert", cert, "--gate-tls-key", key,
+		"--gate-listen", h.Gate(), "--gate-open", "--gate-tls-cert", cert, "--gate-tls-key", key,
 		"--group", r.options.EngineGroup, "--instance-kind", "vllm", "--instance-target", "http://" + server, "--",
 	}, r.options.Engine,
 		[]string{id, server, h.record(fmt.Sprintf("engine-%s-%d", id, start)), h.engineFaultFile()}), nil
