@@ -947,7 +947,7 @@ workers:
 			Key:     "snapshot.log_bytes",
 			Flag:    "snapshot-log-bytes",
 			Default: size(node.DefaultSnapshotPolicy.LogBytes),
-			Help:    "Raft log `size` that triggers immediate compaction to half that size.",
+			Help:    "Raft log `size` that triggers immediate compaction to half that size. Low disk space lowers it.",
 		},
 		{
 			Key:     "nice",
