@@ -31,7 +31,7 @@ var errNobodyLeft = errors.New("no node is available for a handover")
 func (n *Node) leave(cause error) {
 	began := time.Now()
 	if !errors.Is(cause, ErrReload) && !errors.Is(cause, ErrServerEnded) {
-		n.finishUnmovable()
+		n.finishUnmovable(context.Background()) // the servers never resume
 	}
 	limited, cancel := context.WithTimeout(context.Background(), n.leaveTimeout())
 	defer cancel()

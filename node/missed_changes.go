@@ -32,7 +32,9 @@ type missedChanges struct {
 	// inFleet is set if the store has a revision.
 	inFleet       bool
 	files, server bool
-	readAt        time.Time
+	// applying is the ID of that revision while some host lacks it.
+	applying string
+	readAt   time.Time
 }
 
 func (n *Node) missedChanges() missedChanges {
@@ -50,6 +52,9 @@ func (n *Node) readMissedChanges() missedChanges {
 		files:   slices.Contains(stored.OldFiles, n.cfg.NodeID),
 		server:  slices.Contains(stored.OldServers, n.cfg.NodeID),
 		readAt:  time.Now(),
+	}
+	if len(stored.Pending) > 0 {
+		missed.applying = stored.ID()
 	}
 	n.missed.Store(&missed)
 	return missed

@@ -13,6 +13,7 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/gate/routing"
+	"github.com/hastate/hastate/internal/reload"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -35,6 +36,10 @@ func (n *Node) PrepareReload(ctx context.Context, force bool) error {
 	}
 	if n.gate == nil {
 		return nil
+	}
+	if !force && !reload.ServersKept(ctx) {
+		resume := n.finishUnmovable(ctx)
+		defer resume() // by then, Quiesce keeps requests away, or has failed
 	}
 	if err := n.gate.Quiesce(n.planKeptRoles(ctx), n.stopDrain, force); err != nil {
 		return fmt.Errorf(

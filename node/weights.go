@@ -39,6 +39,7 @@ func (n *Node) identifyWeights(in InstanceConfig, attached, inner adapter.Instan
 		Launcher: launcher,
 		File:     n.dir.File("weights-" + url.PathEscape(in.Group) + ".json"),
 		Logger:   n.log.With("group", in.Group),
+		Edit:     func() string { return n.missedChanges().applying },
 		OnChange: func(id identity.Identity) {
 			n.weights.Set(n.cfg.NodeID, in.Group, id)
 			n.discovery.GreetSoon("")
@@ -121,25 +122,39 @@ func (n *Node) weightsProblems() (problems []problem.Problem) {
 			if len(names) == 0 {
 				continue
 			}
-			model := fmt.Sprintf("%q", names[0])
-			if len(names) > 1 {
-				model += fmt.Sprintf(" and %d more", len(names)-1)
-			}
-			const advice = "give both the same files and restart the wrong one, or if they differ on purpose, "
-			problems = append(problems, problem.New(problem.ServerWeightsDiffer, problem.Server(in.Group, self),
-				"the model server of group %s on %s has other weights for %s than the one on %s, "+
-					"and shares no requests with it", in.Group, self, model, other).
-				Fix(advice+"give both the same --instance-version").
-				FixInFleet(advice+"give the model a version in fleet.yaml"))
+			problems = append(problems, weightsProblem(in, self, other, names))
 			break
 		}
 	}
 	return problems
 }
 
+// weightsProblem says that a node's server differs from another's in the named models.
+func weightsProblem(in InstanceConfig, node, other string, names []string) problem.Problem {
+	models := fmt.Sprintf("%q", names[0])
+	if len(names) > 1 {
+		models += fmt.Sprintf(" and %d more", len(names)-1)
+	}
+	p := problem.New(
+		problem.ServerWeightsDiffer,
+		problem.Server(in.Group, node),
+		"the model server of group %s on %s has other weights for %s than the one on %s, so they share no requests for it",
+		in.Group,
+		node,
+		models,
+		other,
+	)
+	if in.Attach.Kind == "ollama" {
+		return p.Fix("pull or create the same model on both")
+	}
+	const advice = "give both the same files and restart the wrong one, or if they differ on purpose, "
+	return p.Fix(advice + "give both the same --instance-version").
+		FixInFleet(advice + "give the model a version in fleet.yaml")
+}
+
 // finishUnmovable lets running requests finish before a stop, if all servers that would take them over have
-// other weights. New balanced requests go to those meanwhile.
-func (n *Node) finishUnmovable() {
+// other weights. New balanced requests go to those until resume is called.
+func (n *Node) finishUnmovable(ctx context.Context) (resume func()) {
 	groups := groupsSeen{n}
 	isLastOfItsWeights := func(in InstanceConfig) bool {
 		others := append(groups.ready(in.Group), groups.Primary(in.Group).Node)
@@ -148,14 +163,16 @@ func (n *Node) finishUnmovable() {
 		return len(others) > 0 && !slices.ContainsFunc(others, agrees)
 	}
 	if !slices.ContainsFunc(n.cfg.Instances, isLastOfItsWeights) {
-		return
+		return func() {}
 	}
 
-	ctx, cancel := context.WithTimeout(context.Background(), n.cfg.Gate.StopTimeout)
+	ctx, cancel := context.WithTimeout(ctx, n.cfg.Gate.StopTimeout)
 	defer cancel()
-	n.log.Info("stopping: waiting for the running requests, because the other model servers have other weights",
+	n.log.Info("waiting for the running requests, because the other model servers have other weights",
 		"timeout", n.cfg.Gate.StopTimeout)
-	if _, err := n.Drain(ctx); err != nil {
+	resume, err := n.Drain(ctx)
+	if err != nil {
 		n.log.Warn("the model server is still busy", "error", err)
 	}
+	return resume
 }

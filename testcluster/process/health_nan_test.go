@@ -102,7 +102,8 @@ func withNaN(t *testing.T, path string) string {
 	}
 	nan := bytes.Repeat([]byte{0xff}, 1024) // in every floating-point format
 	copy(model[len(model)-len(nan):], nan)
-	damaged := filepath.Join(t.TempDir(), filepath.Base(path))
+	// With the same name, its server would be left out for its weights alone.
+	damaged := filepath.Join(t.TempDir(), "damaged.gguf")
 	if err := os.WriteFile(damaged, model, 0o600); err != nil {
 		t.Fatal(err)
 	}

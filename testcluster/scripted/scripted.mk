@@ -50,6 +50,14 @@ test-weights: ## cut a real model's streams at every event, on llama.cpp, Ollama
 test-weights-sample: ## the hard cuts and one chat template, on llama.cpp only
 	@$(call weights_test)
 
+.PHONY: test-identity
+test-identity: ## equal and fine-tuned weights on two hosts, with real llama.cpp, Ollama and vLLM; RUN=vllm/equal, WEIGHTS
+	@llama='$(LLAMA_SERVER)' && llama=$${llama:-$$(scripts/model-server.sh llama-server)} && \
+		ollama='$(OLLAMA)' && ollama=$${ollama:-$$(scripts/model-server.sh ollama)} && \
+		weights='$(abspath $(WEIGHTS))' && weights=$${weights:-$$($(SCRIPTED)/install_weights.sh)} && \
+		vllm=$$($(call server_env,vllm,$(VLLM_ENV))) && \
+		$(ISOLATED_TEST) -run '^TestIdentity$$/$(RUN)' -args -vllm-env "$$vllm" -ollama "$$ollama" -llama-server "$$llama" -weights "$$weights"
+
 .PHONY: test-health
 OVERLOAD ?= 10m
 FASTAPI_PACKAGES := fastapi==0.170.1 uvicorn==0.58.0

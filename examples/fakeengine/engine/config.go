@@ -53,6 +53,8 @@ type Config struct {
 	// Models are those that the server knows. The first is loaded at the start. Empty:
 	// DefaultModel.
 	Models []string
+	// Parameters is the size of the weights that llama.cpp reports; 0: it reports none.
+	Parameters int
 	// Slots are requests that run at the same time; 0: DefaultSlots.
 	Slots int
 	// Queue bounds the requests that wait; 0: as the real server does, which is mostly without a

@@ -47,13 +47,17 @@ func failOpenAI(w http.ResponseWriter, err error) {
 func (e *Engine) serveModels(w http.ResponseWriter, _ *http.Request) {
 	data := []object{}
 	for _, m := range e.list(false) {
-		data = append(data, object{
+		card := object{
 			"id":       m.name,
 			"object":   "model",
 			"created":  m.since.Unix(),
 			"owned_by": e.cfg.Dialect,
 			"root":     m.name,
-		})
+		}
+		if size := e.cfg.Parameters; size > 0 {
+			card["meta"] = object{"n_vocab": 256, "n_embd": 64, "n_params": size, "size": 2 * size}
+		}
+		data = append(data, card)
 	}
 	writeJSON(w, http.StatusOK, object{"object": "list", "data": data})
 }

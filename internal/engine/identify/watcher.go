@@ -8,14 +8,10 @@ package identify
 
 import (
 	"context"
-	"encoding/json"
 	"log/slog"
-	"os"
-	"slices"
 	"sync/atomic"
 	"time"
 
-	"github.com/hastate/hastate/internal/base/fsutil"
 	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/engine/identity"
 	"github.com/hastate/hastate/internal/engine/preset"
@@ -44,18 +40,11 @@ type Config struct {
 	Launcher Launcher
 	// File keeps the result.
 	File string
+	// Edit identifies the edit of the fleet's file that is being applied, or returns "".
+	Edit func() string
 	// OnChange gets each new identity. It must not block.
 	OnChange func(identity.Identity)
 	Logger   *slog.Logger
-}
-
-// record is the content of Config.File. If that is missing or damaged, the server is identified again.
-type record struct {
-	// Process is zero if it was not found.
-	Process processID `json:"process"`
-	// Source is the one that the server has reported, or empty.
-	Source   string            `json:"source"`
-	Identity identity.Identity `json:"identity"`
 }
 
 // Watcher is an instance that is identified before it is reported as ready.
@@ -64,24 +53,24 @@ type Watcher struct {
 	cfg Config
 	// opened is when this node began to watch.
 	opened time.Time
+	// patience is the constant, except in tests.
+	patience time.Duration
 	// requests takes a channel, which is closed when a server that has come up is identified.
 	requests chan chan struct{}
 	// up is set while the server has its weights.
 	up   atomic.Bool
 	last atomic.Pointer[record]
-	// described is the server's last description. Only Run uses it.
+	// described is the server's last description. Only Run uses it and the next field.
 	described []preset.Description
+	// published is the last argument of Config.OnChange.
+	published identity.Identity
 }
 
 // NewWatcher wraps an instance, and passes the identity that it last had to cfg.OnChange.
 func NewWatcher(in adapter.Instance, cfg Config) *Watcher {
-	w := &Watcher{Instance: in, cfg: cfg, opened: time.Now(), requests: make(chan chan struct{}, 1)}
-	var saved record
-	if data, err := os.ReadFile(cfg.File); err != nil || json.Unmarshal(data, &saved) != nil {
-		saved = record{}
-	}
-	w.last.Store(&saved)
-	cfg.OnChange(saved.Identity)
+	w := &Watcher{Instance: in, cfg: cfg, opened: time.Now(), patience: patience, requests: make(chan chan struct{}, 1)}
+	w.last.Store(new(readRecord(cfg.File)))
+	w.publish()
 	return w
 }
 
@@ -120,7 +109,7 @@ func (w *Watcher) awaitIdentity(ctx context.Context) {
 	}
 	select {
 	case <-done:
-	case <-time.After(patience):
+	case <-time.After(w.patience):
 	case <-ctx.Done():
 	}
 }
@@ -142,23 +131,7 @@ func (w *Watcher) Run(ctx context.Context) error {
 				const mayBeNew = false
 				w.identify(ctx, mayBeNew)
 			}
+			w.publish() // an edit may have ended
 		}
-	}
-}
-
-// store makes a record the current one.
-func (w *Watcher) store(next record) {
-	last := w.last.Swap(&next)
-	sameIdentity := slices.Equal(last.Identity, next.Identity)
-	if !sameIdentity {
-		w.cfg.OnChange(next.Identity)
-	}
-	nothingToKeep := len(next.Identity) == 0 && next.Source == ""
-	if sameIdentity && (nothingToKeep || last.Process == next.Process && last.Source == next.Source) {
-		return
-	}
-	data, _ := json.Marshal(next) // it has only strings and numbers
-	if err := fsutil.WriteFile(w.cfg.File, append(data, '\n')); err != nil {
-		w.cfg.Logger.Warn("cannot save the identity of the model server's weights", "error", err)
 	}
 }

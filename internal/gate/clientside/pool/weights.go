@@ -36,11 +36,14 @@ func (p *Pool) Includes(node string) bool {
 	return slices.Contains(p.members(), node) && len(p.withOneSetOfWeights([]balance.Server{{Node: node}}, "")) > 0
 }
 
-// hasLeft reports whether a member is known to take no requests. One that stalls or is silent may be back
-// in a moment, and otherwise a failover follows, unless there is no quorum for that.
+// hasLeft reports whether a member is known to take no requests, or to answer wrongly, as with damaged
+// weights. One that stalls or is silent may be back in a moment, and otherwise a failover follows, unless
+// there is no quorum for that.
 func (p *Pool) hasLeft(node string) bool {
+	report := p.Report(node)
+	isOut := !report.Accepting || report.Wrong && !report.Slowed
 	if node == p.cfg.Node {
-		return !p.Report(node).Accepting
+		return isOut
 	}
 	if p.GateLost(node) && !p.cfg.Cluster.Quorum() {
 		return true
@@ -49,7 +52,7 @@ func (p *Pool) hasLeft(node string) bool {
 	if node == primary.Node && (p.Silent(node) || p.mayHaveReturned(node, primary.Epoch)) {
 		return false
 	}
-	return p.gates.Known(node, p.group) && !p.Report(node).Accepting
+	return p.gates.Known(node, p.group) && isOut
 }
 
 // isInsider reports whether none of a server's models differs from the primary's.

@@ -1,0 +1,201 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package identify
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/engine/identity"
+	"github.com/hastate/hastate/internal/testutil/gguf"
+	"github.com/hastate/hastate/internal/testutil/wait"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// readyServer reports once that it is ready.
+type readyServer struct{ adapter.Instance }
+
+func (readyServer) Watch(_ context.Context, report func(adapter.Status)) error {
+	report(adapter.Status{State: pb.InstanceState_INSTANCE_STATE_READY})
+	return nil
+}
+
+// host has weights, a server's process, and a node's data directory.
+type host struct {
+	t      *testing.T
+	dir    string
+	cfg    Config
+	server *exec.Cmd
+	edit   string
+}
+
+func newHost(t *testing.T) *host {
+	h := &host{t: t, dir: t.TempDir()}
+	h.cfg = Config{
+		Attach: adapter.Config{Kind: adapter.KindHTTP},
+		File:   filepath.Join(t.TempDir(), "weights.json"),
+		Edit:   func() string { return h.edit },
+		Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
+	}
+	t.Cleanup(h.stop)
+	return h
+}
+
+func (h *host) check(err error) {
+	h.t.Helper()
+	if err != nil {
+		h.t.Fatal(err)
+	}
+}
+
+func (h *host) path(name string) string { return filepath.Join(h.dir, name) }
+
+func (h *host) write(name string, seed uint64) {
+	h.check(os.MkdirAll(filepath.Dir(h.path(name)), 0o750))
+	h.check(os.WriteFile(h.path(name), gguf.Tiny(seed), 0o600))
+}
+
+// start replaces the server by a process that has a listener, and a model in its command. It returns
+// when a file that is changed counts as newer.
+func (h *host) start(model string) {
+	h.stop()
+	listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	h.check(err)
+	socket, err := listener.File()
+	h.check(err)
+	h.cfg.Address = listener.Addr().String()
+	h.server = exec.CommandContext(h.t.Context(), "sh", "-c", "read line", "--model", model)
+	h.server.Dir = h.dir
+	h.server.ExtraFiles = []*os.File{socket}
+	_, err = h.server.StdinPipe()
+	h.check(errors.Join(err, h.server.Start(), socket.Close(), listener.Close()))
+
+	started := processOf(h.server.Process.Pid).started
+	wait.Until(h.t, time.Minute, func() error {
+		h.check(os.WriteFile(h.path("clock"), []byte{0}, 0o600))
+		if !changedSince(h.path("clock"), started.Add(tick)) {
+			return errors.New("the server has only just started")
+		}
+		return nil
+	})
+}
+
+func (h *host) stop() {
+	if h.server != nil {
+		_ = h.server.Process.Kill() // the end of the test may have done that
+		_ = h.server.Wait()
+	}
+}
+
+// identify runs a new node until it has reported the server as ready, and returns the identity.
+func (h *host) identify() identity.Model {
+	var id identity.Identity
+	h.cfg.OnChange = func(next identity.Identity) { id = next }
+	w := NewWatcher(readyServer{}, h.cfg)
+	w.patience = time.Minute
+	ctx, cancel := context.WithCancel(h.t.Context())
+	var running sync.WaitGroup
+	running.Go(func() { _ = w.Run(ctx) })
+	h.check(w.Watch(ctx, func(adapter.Status) { cancel() }))
+	running.Wait()
+	return id.For("")
+}
+
+func TestWatcher_KeepsTheWeightsThatWereLoaded(t *testing.T) {
+	h := newHost(t)
+	h.write("chat.gguf", 1)
+	h.start("chat.gguf")
+	loaded := h.identify()
+	if loaded.Name != "chat.gguf" || loaded.Files == "" {
+		t.Fatalf("got %+v", loaded)
+	}
+
+	h.write("chat.gguf", 2)
+	if got := h.identify(); got != loaded {
+		t.Errorf("after a restart of the node, the server has %+v, want %+v", got, loaded)
+	}
+	h.start("chat.gguf")
+	if got := h.identify(); !got.Differs(loaded) {
+		t.Errorf("after its own restart, the server has %+v", got)
+	}
+}
+
+func TestWatcher_TrustsNoFileThatIsNewerThanTheServer(t *testing.T) {
+	for name, c := range map[string]struct {
+		change func(h *host)
+		known  bool
+	}{
+		"a stray file": {func(h *host) { h.write("v1/other.gguf", 2) }, true},
+		"overwritten, with its old time": {func(h *host) {
+			h.write("v1/chat.gguf", 2)
+			h.check(os.Chtimes(h.path("v1/chat.gguf"), time.Unix(0, 0), time.Unix(0, 0)))
+		}, false},
+		"another link": {func(h *host) {
+			h.check(errors.Join(os.Remove(h.path("current")), os.Symlink("v2", h.path("current"))))
+		}, false},
+		"another directory": {func(h *host) {
+			h.check(errors.Join(os.Remove(h.path("current")), os.Rename(h.path("v2"), h.path("current"))))
+		}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := newHost(t)
+			h.write("v1/chat.gguf", 1)
+			h.write("v2/chat.gguf", 2)
+			h.check(os.Symlink("v1", h.path("current")))
+			h.start(h.path("current/chat.gguf"))
+			c.change(h)
+			if got := h.identify(); (got.Files != "") != c.known {
+				t.Errorf("got %+v", got)
+			}
+		})
+	}
+}
+
+func TestWatcher_AnEditedPathIsOnPurposeOnceItIsApplied(t *testing.T) {
+	h := newHost(t)
+	h.write("v1.gguf", 1)
+	h.write("v2.gguf", 2)
+	h.start("v1.gguf")
+	before := h.identify()
+
+	h.edit = "2-abc"
+	h.start("v2.gguf")
+	if got := h.identify(); !got.Differs(before) {
+		t.Errorf("during the edit, %+v counts as %+v", got, before)
+	}
+	h.edit = ""
+	if got := h.identify(); got.Name != "v2.gguf" || got.Differs(before) {
+		t.Errorf("after the edit, the server has %+v", got)
+	}
+}
+
+// launched is a server that its node has started.
+type launched struct {
+	pid     int
+	command []string
+}
+
+func (l launched) Launched() (int, []string) { return l.pid, l.command }
+
+func TestWatcher_FindsAContainersFiles(t *testing.T) {
+	h := newHost(t)
+	h.write("chat.gguf", 1)
+	h.start("chat.gguf")
+	want := h.identify()
+
+	h.start("none")
+	command := []string{"docker", "run", "-v", h.dir + ":/models", "image", "-m", "/models/chat.gguf"}
+	h.cfg.Launcher = launched{h.server.Process.Pid, command}
+	if got := h.identify(); got != want {
+		t.Errorf("got %+v, want %+v", got, want)
+	}
+}
