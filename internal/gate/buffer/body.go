@@ -20,6 +20,9 @@ import (
 // that much of a body even if its buffer is full.
 const SmallBody = 16 << 10
 
+// Growth is the factor by which the buffer of a body with a declared length grows.
+const Growth = 8
+
 // ErrNotKept ends a request that would need a second attempt.
 var ErrNotKept = errors.New("the request body is too large to buffer for a retry")
 
@@ -304,10 +307,14 @@ func (b *Body) makeRoom(more int) bool {
 		maxInUse /= 32
 	}
 
-	// A declared length is trusted in steps, so that headers alone cannot use up the budget.
+	// A declared length is trusted in steps, so that headers alone cannot use up the budget. The
+	// steps end at that length, so the earlier buffers add up to a seventh of it.
 	want := max(need, 4*have, 4<<10)
 	if b.Length >= need {
-		want = min(b.Length, max(need, 8*have, 128<<10))
+		want = b.Length
+		for want > 128<<10 && want/Growth >= need {
+			want /= Growth
+		}
 	}
 	if !b.Lent && want > SmallBody && want <= 1<<maxPooled {
 		want = 1 << bits.Len64(uint64(want-1))

@@ -47,6 +47,17 @@ func Members(container string) iter.Seq2[string, string] {
 	}
 }
 
+// MemberBytes is Members for a container that does not change. The values are parts of it.
+func MemberBytes(container []byte) iter.Seq2[string, []byte] {
+	return func(yield func(name string, value []byte) bool) {
+		for name, value := range Members(View(container).Raw) {
+			if !yield(name, unsafe.Slice(unsafe.StringData(value), len(value))) { //nolint:gosec // see above
+				return
+			}
+		}
+	}
+}
+
 // Line encodes strings, numbers, maps and slices as one line of JSON.
 func Line(v any) []byte {
 	line, _ := json.Marshal(v) // those types never fail

@@ -37,6 +37,12 @@ func (c *content) inspect() *protocol.Failure {
 		c.tolerant = true
 	}
 
+	if storeNeedsBody {
+		if failure := c.reserveForStore(); failure != nil {
+			return failure
+		}
+	}
+
 	// A member's request is not refused here. Its attempt at the server reports the failure.
 	failure := c.readBody(nil)
 	if failure != nil && !call.Trusted() {

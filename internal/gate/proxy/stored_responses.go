@@ -94,6 +94,29 @@ func (c *content) useStore() {
 	call.rewriting.transport = &storedCall{gate: c.Gate, call: call, id: id, owner: owner}
 }
 
+// reserveForStore reserves the memory for the store's copies of a large body before most of that is
+// read, so that a request for which there is no room costs little. Headers alone reserve nothing.
+func (c *content) reserveForStore() *protocol.Failure {
+	call := c.call
+	length := call.Length
+	if length <= buffer.SmallBody || length > c.cfg.Limits.KeptBody || c.compressed() {
+		return nil
+	}
+	c.openBody()
+	for call.Body.BytesRead < length/buffer.Growth && call.Body.ReadMore() {
+	}
+
+	// The rest of the body must fit too, and then counts by itself.
+	unread := int(length - call.Body.Size.Load())
+	room := c.cfg.Limits.KeptBytes - call.Body.Size.Load()
+	if err := call.Copies.Reserve(responses.Copies*int(length)+unread, call.MaxKept(), room); err != nil {
+		failure, _ := errors.AsType[*protocol.Failure](err)
+		return failure
+	}
+	call.Copies.Add(-unread)
+	return nil
+}
+
 // caller describes the request to the store.
 func (s *storedCall) caller() responses.Caller {
 	return responses.Caller{Owner: s.owner, Reserve: s.reserve}
@@ -119,6 +142,8 @@ func (s *storedCall) reserve(size int) error {
 
 // RoundTrip implements http.RoundTripper.
 func (s *storedCall) RoundTrip(out *http.Request) (*http.Response, error) {
+	s.call.Copies.Release() // from here on, the store reserves what it needs
+
 	// Only a client's request to create a response runs a model. An application gate sends the
 	// model's request by itself, and asks this gate only for the steps of the store.
 	if s.id == "" && s.call.head.app == nil {

@@ -37,7 +37,7 @@ type remoteTurn struct {
 
 // Begin is Store.Begin for a gate without a store.
 func (remote Remote) Begin(ctx context.Context, o Caller, body []byte) (*Turn, []byte, error) {
-	if err := o.Reserve(copies * len(body)); err != nil {
+	if err := o.Reserve(Copies * len(body)); err != nil {
 		return nil, nil, err
 	}
 	r, err := parseRequest(body)
@@ -71,7 +71,7 @@ func (s *Store) Serve(ctx context.Context, o Caller, step string, body []byte) (
 		}
 		return slices.Concat(encode(remoteTurn{t.thread, t.previous, t.record}), []byte("\n"), expanded), nil
 	}
-	if err := o.Reserve(copies * len(body)); err != nil {
+	if err := o.Reserve(Copies * len(body)); err != nil {
 		return nil, err
 	}
 	var state remoteTurn

@@ -31,13 +31,13 @@ const (
 	Group = auth.StoredResponses
 	// IDPrefix starts the ID of each stored response. The thread and a random part follow.
 	IDPrefix = "resp_ha"
+	// Copies is how often a request or a thread is in memory while it is parsed and encoded again.
+	Copies = 4
 
 	tokenLength   = 24
 	recordVersion = 1
 	// maxLoads bounds the threads that are read into memory at once.
 	maxLoads = 16
-	// copies is how often a request or a thread is in memory while it is parsed and encoded again.
-	copies = 4
 )
 
 // Error is a refusal with its HTTP status. Other errors mean that the store is unavailable.
@@ -149,7 +149,7 @@ func (s *Store) withThread(ctx context.Context, o Caller, id string, use func(na
 	name := tokens[:tokenLength]
 	for info, err := range s.sessions.Conversations(ctx, o.conversationID(name)) {
 		if err == nil {
-			err = o.Reserve(copies * info.Bytes)
+			err = o.Reserve(Copies * info.Bytes)
 		}
 		if err != nil {
 			return err

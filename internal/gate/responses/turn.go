@@ -8,6 +8,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -37,6 +38,18 @@ func encode(v any) json.RawMessage {
 	return bytes.TrimSpace(out.Bytes())
 }
 
+// join encodes the object with one copy of its values, which may have megabytes. encode makes two.
+func (o object) join() json.RawMessage {
+	parts := [][]byte{[]byte("{")}
+	for i, name := range slices.Sorted(maps.Keys(o)) {
+		if i > 0 {
+			parts = append(parts, []byte(","))
+		}
+		parts = append(parts, encode(name), []byte(":"), o[name])
+	}
+	return bytes.Join(append(parts, []byte("}")), nil)
+}
+
 // request has the fields of a request that concern the store.
 type request struct {
 	Previous     string `json:"previous_response_id"`
@@ -51,17 +64,26 @@ type request struct {
 }
 
 func parseRequest(body []byte) (*request, error) {
-	r := &request{Store: true}
+	r := &request{Store: true, fields: object{}}
 	body = bytes.TrimPrefix(body, []byte("\uFEFF"))
-	if err := json.Unmarshal(body, &r.fields); err != nil || r.fields == nil {
+	if !jsonscan.ValidBytes(body) || !jsonscan.View(body).IsObject() {
 		return nil, invalid("the request body must be one uncompressed JSON object")
 	}
 	if err := json.Unmarshal(body, r); err != nil {
 		return nil, invalid("a field has the wrong type: %v", err)
 	}
-	if input := r.fields["input"]; bytes.HasPrefix(input, []byte(`"`)) {
-		r.input = append(r.input, encode(object{"role": encode("user"), "content": input}))
-	} else if input != nil && json.Unmarshal(input, &r.input) != nil {
+	for name, value := range jsonscan.MemberBytes(bytes.TrimSpace(body)) {
+		r.fields[name] = value
+	}
+
+	switch input := r.fields["input"]; {
+	case bytes.HasPrefix(input, []byte(`"`)):
+		r.input = append(r.input, object{"role": encode("user"), "content": input}.join())
+	case bytes.HasPrefix(input, []byte("[")):
+		for _, item := range jsonscan.MemberBytes(input) {
+			r.input = append(r.input, item)
+		}
+	case input != nil && string(input) != "null":
 		return nil, invalid("input must be a string or an array")
 	}
 	r.User = cmp.Or(r.User, r.Safety)
@@ -95,7 +117,7 @@ type Turn struct {
 
 // Begin checks a request, and returns a stateless one that contains its history.
 func (s *Store) Begin(ctx context.Context, o Caller, body []byte) (*Turn, []byte, error) {
-	if err := o.Reserve(copies * len(body)); err != nil {
+	if err := o.Reserve(Copies * len(body)); err != nil {
 		return nil, nil, err
 	}
 	r, err := parseRequest(body)
@@ -138,7 +160,7 @@ func (s *Store) begin(ctx context.Context, o Caller, r *request) (_ *Turn, _ []b
 	}
 	delete(r.fields, "previous_response_id")
 	r.fields["store"] = encode(false)
-	return t, encode(r.fields), nil
+	return t, r.fields.join(), nil
 }
 
 func (t *Turn) inputBytes() (n int) {
