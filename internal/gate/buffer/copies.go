@@ -54,7 +54,7 @@ func (r *Reservation) Release() { r.InUse.Add(-r.size.Swap(0)) }
 
 // Full returns the failure of a request for which the budget has no room.
 func Full() *protocol.Failure {
-	return protocol.UnavailableIf(true, "the gate's request buffer is full (gate.limits.kept_bytes)")
+	return protocol.Busy("the gate's request buffer is full (gate.limits.kept_bytes)")
 }
 
 // CopyPool has the buffers with which responses are copied.

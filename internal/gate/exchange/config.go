@@ -13,6 +13,7 @@ import (
 
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/gate/attempts"
+	"github.com/hastate/hastate/internal/gate/jobs"
 	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/gate/traffic"
 	"github.com/hastate/hastate/internal/gate/upstream"
@@ -52,6 +53,8 @@ type Config struct {
 	Kept atomic.Int64
 	// Pacer keeps a burst of requests from starving the rest of the process.
 	Pacer Pacer
+	// Jobs has the owners of the jobs at the local servers.
+	Jobs *jobs.Owners
 	// Suspects has the requests that were running when a model server crashed.
 	Suspects attempts.Suspects
 	// HealthChecks lets concurrent requests share a health check of a server.

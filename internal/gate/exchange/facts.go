@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/internal/gate/jobs"
 	"github.com/hastate/hastate/internal/gate/protocol"
 	"github.com/hastate/hastate/internal/gate/reqinfo"
 )
@@ -38,6 +39,8 @@ type Facts struct {
 	KeyName string
 	// Alias is the model that the client named, if the server gets another name.
 	Alias string
+	// Job is nil unless a named key uses an API whose jobs the gate knows.
+	Job *jobs.Request
 	// Length is the length of the body, or -1 if that is unknown.
 	Length int64
 	// MaxBody is the client's limit for the length of the body, or 0.
@@ -90,7 +93,7 @@ func (f *Facts) Trusted() bool { return f.Role == Member }
 // NeedsSlot reports whether the request counts against a server's capacity, and waits in the queue
 // while all servers are full.
 func (f *Facts) NeedsSlot() bool {
-	return (f.Length != 0 || f.Info.DeclaredStateless) && !f.Info.Unrated
+	return (f.Length != 0 || f.Info.DeclaredStateless) && !f.Info.Slotless
 }
 
 // Resumes reports whether the route lets requests outlive their server.

@@ -29,13 +29,15 @@ type Pacer struct {
 	turn    sync.Mutex
 }
 
-// Admit is Wait for a new request, which counts in the backlog meanwhile.
-func (p *Pacer) Admit(competing int64) {
+// Admit is Wait for a new request, which counts in the backlog meanwhile. keyName returns the name of
+// its API key, or "".
+func (p *Pacer) Admit(competing int64, keyName func() string) {
 	if competing <= unpacedRequests {
 		return
 	}
-	p.Backlog.Enter()
-	defer p.Backlog.Leave()
+	name := keyName()
+	p.Backlog.Enter(name)
+	defer p.Backlog.Leave(name)
 	p.Wait(competing)
 }
 
@@ -55,15 +57,21 @@ type Backlog struct {
 	// mu guards the fields below.
 	mu      sync.Mutex
 	waiting int
+	// byKey counts them by the name of their key. It has no zeros.
+	byKey map[string]int
 	// burst counts those that have entered since MaxBacklog was reached. It is 0 once half of that
 	// is left.
 	burst int
 }
 
 // Enter counts a request that begins to wait.
-func (b *Backlog) Enter() {
+func (b *Backlog) Enter(keyName string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	if b.byKey == nil {
+		b.byKey = map[string]int{}
+	}
+	b.byKey[keyName]++
 	b.waiting++
 	if b.waiting > MaxBacklog || b.burst > 0 {
 		b.burst++
@@ -71,19 +79,30 @@ func (b *Backlog) Enter() {
 }
 
 // Leave counts one that has had its turn.
-func (b *Backlog) Leave() {
+func (b *Backlog) Leave(keyName string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	b.byKey[keyName]--
+	if b.byKey[keyName] == 0 {
+		delete(b.byKey, keyName)
+	}
 	b.waiting--
 	if b.waiting <= MaxBacklog/2 {
 		b.burst = 0
 	}
 }
 
-// IsFull reports whether a new request should be refused: too many wait, and more have come than in
-// a burst.
+// IsFull reports whether the gate is overloaded: too many wait, and more have come than in a burst.
 func (b *Backlog) IsFull() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.waiting >= MaxBacklog && b.burst >= MaxBurst
+}
+
+// HasShare reports whether a key has at least its equal share of the requests that wait. Only such a
+// key is refused while the backlog is full.
+func (b *Backlog) HasShare(keyName string) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.byKey[keyName]*len(b.byKey) >= b.waiting
 }

@@ -9,14 +9,14 @@ func TestBacklog_IsFullOnlyAfterABurst(t *testing.T) {
 	expect := func(what string, waiting, replaced int, full bool) {
 		t.Helper()
 		for backlog.waiting < waiting {
-			backlog.Enter()
+			backlog.Enter("")
 		}
 		for backlog.waiting > waiting {
-			backlog.Leave()
+			backlog.Leave("")
 		}
 		for range replaced {
-			backlog.Leave()
-			backlog.Enter()
+			backlog.Leave("")
+			backlog.Enter("")
 		}
 		if backlog.IsFull() != full {
 			t.Errorf("%s: full is %v", what, !full)

@@ -68,6 +68,16 @@ var bound = known(
 	"POST /grpc.health.v1.Health/Watch",
 )
 
+// slotless are the requests with a body that a server answers without generating or embedding.
+var slotless = known(
+	"POST /tokenize", "POST /detokenize", "POST /v1/tokenize", "POST /v1/detokenize", "POST /chat_tokenize",
+	"POST /decode", "POST /apply-template", "POST /v1/messages/count_tokens", "POST /v1/responses/input_tokens",
+	"POST /v1/chat/completions/render", "POST /v1/completions/render", "POST /v1/messages/render",
+	"POST /v1/responses/render", "POST /v1/chat/completions/derender", "POST /v1/completions/derender",
+	"POST /separate_reasoning", "POST /parse_function_call", "POST /v1/responses/*/cancel", "POST /api/show",
+	"POST /v2/repository/index", oip+"RepositoryIndex", oip+"ModelMetadata", oip+"ModelConfig", oip+"ServerMetadata",
+)
+
 // unlessOwned are inference at Text Embeddings Inference, and also a common path of other programs.
 var unlessOwned = known("POST /predict")
 
@@ -120,6 +130,9 @@ func HealthCheck(method, path string) bool {
 	// The Ollama CLI sends HEAD / before each command. GET / may be an application's own endpoint.
 	return health.match(method, path) || method == http.MethodHead && path == "/"
 }
+
+// Slotless reports whether a request needs none of a server's capacity. path is percent-decoded.
+func Slotless(method, path string) bool { return slotless.match(method, path) }
 
 // Job reports whether a request is about the result of an earlier one. path is percent-decoded.
 func Job(method, path string) bool { return jobs.match(method, path) }

@@ -21,6 +21,7 @@ func TestReferenceDocs(t *testing.T) {
 		section("Stateless", "Any server with the model can answer these, and they may run twice.", stateless)+
 		section("Bound to a server", "These keep state on one server or describe it, so they go to the primary.\n"+
 			"[Some are balanced](../balancing.md#what-is-balanced), depending on their content.", bound)+
+		section("Without a slot", "These never wait in the gate's queue while the servers are full.", slotless)+
 		section("Unless a model has the path", "This goes to the primary. If a model lists it among its\n"+
 			"[own paths](routing.md#own-paths), other models get it only at their base URL.", unlessOwned)+
 		section("Health checks", "Those over HTTP need no key. `HEAD /` is one too.", health)+

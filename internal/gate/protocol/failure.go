@@ -44,7 +44,7 @@ type Failure struct {
 	Refusal string
 	// Rejection is the reason under which the gate has counted its refusal of the client, or empty.
 	Rejection string
-	// RetryAfter is how long a client that got 429 should wait.
+	// RetryAfter is the least time that a client should wait who was refused for its limits or for load.
 	RetryAfter time.Duration
 }
 
@@ -91,6 +91,13 @@ func ReadFailure(h http.Header) *Failure {
 // Unavailable returns the failure of a request that no server has started. It may be retried.
 func Unavailable(reason string) *Failure {
 	return &Failure{Status: http.StatusServiceUnavailable, Reason: reason}
+}
+
+// Busy is Unavailable for a gate that has no room for the request now.
+func Busy(reason string) *Failure {
+	failure := Unavailable(reason)
+	failure.RetryAfter = time.Second
+	return failure
 }
 
 // NoPrimary returns the failure of a request that needs a primary while none serves.

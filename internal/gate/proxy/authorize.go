@@ -21,6 +21,8 @@ type grant struct {
 	// mayName checks the names that come after the request has been forwarded. It is nil if the key
 	// may use any.
 	mayName func(model string) bool
+	// lacks is the check for a place that may have other text than a model. It is nil like mayName.
+	lacks func(text string) bool
 }
 
 // allows reports whether the rest of the request may name a model.
@@ -55,8 +57,9 @@ func (g *Gate) authorize(key *clientKey, h *head, found *names, t *target) (gran
 	// The key must have each model that the server could take from the request. A route with
 	// aliases replaces any other model, unless it is one that the key lacks.
 	granted.mayName = func(model string) bool { return g.keyMayRun(policy, group, model) }
+	granted.lacks = func(text string) bool { return text != "" && g.keyLacks(policy, text) }
 	for _, model := range []string{found.model, h.app.aliasName()} {
-		isReplaced := t.route.ServedModel != "" && !g.keyLacks(policy, model)
+		isReplaced := t.route.ServedModel != "" && !granted.lacks(model)
 		if !isReplaced && !granted.mayName(model) {
 			return grant{}, modelForbidden(h, model)
 		}
@@ -65,6 +68,9 @@ func (g *Gate) authorize(key *clientKey, h *head, found *names, t *target) (gran
 		if !granted.mayName(model) {
 			return grant{}, modelForbidden(h, model)
 		}
+	}
+	if i := slices.IndexFunc(found.adapters, granted.lacks); i >= 0 {
+		return grant{}, modelForbidden(h, found.adapters[i])
 	}
 	return granted, nil
 }

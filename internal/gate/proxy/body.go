@@ -32,7 +32,7 @@ type content struct {
 	// tolerant is set if the gate does not know the body's API, so that its content must not fail it.
 	tolerant bool
 	// checkRest runs for each part of the body that is read after Authorize. It may be nil.
-	checkRest func() *protocol.Failure
+	checkRest func(*reqinfo.Fields) *protocol.Failure
 	// forbidden is set if a message has named a model that the key may not use.
 	forbidden atomic.Bool
 	// replaced is set if the server gets another body than the client sent.
@@ -105,15 +105,26 @@ func (c *content) openBody() {
 }
 
 // resetFields starts the scan of a new body.
-func (c *content) resetFields() { c.fields = reqinfo.NewFields(c.call.head.contentType) }
+func (c *content) resetFields() {
+	h := &c.call.head
+	c.fields = reqinfo.NewFields(h.contentType)
+	if c.limitsNames(&c.call.key) && h.mayNameInBody() {
+		c.fields.FindAdapters()
+	}
+}
 
 // fillBody reads the body into memory until it ends or the buffer's limits are reached. For a body
 // that is known not to fit, the buffer grows only while needsMore returns true. That may be nil.
 func (call *request) fillBody(needsMore func() bool) {
 	body := call.Body
+
+	// Parse treats a body for the response store in that way too, and leaves the rest to reserveForStore.
+	_, atStore := storePath(&call.head.info)
+	awaitsReservation := atStore && call.Length > buffer.SmallBody && !call.target.resolved && needsMore != nil
+
 	for !body.Spooled() {
 		bufferFull := len(body.Kept) == cap(body.Kept)
-		tooLarge := bufferFull && call.Length >= 0 && !body.Fits(call.Length)
+		tooLarge := bufferFull && call.Length >= 0 && (!body.Fits(call.Length) || awaitsReservation)
 		if tooLarge && (needsMore == nil || !needsMore()) {
 			return
 		}
@@ -281,7 +292,7 @@ func (s *scannedBody) Read(p []byte) (int, error) {
 	}
 	refusal := s.fields.Scan(p[:n])
 	if check := s.content.checkRest; check != nil {
-		if failure := check(); failure != nil {
+		if failure := check(s.fields); failure != nil {
 			return 0, failure
 		}
 	}

@@ -101,6 +101,7 @@ func (c *content) prepare(found *names) *protocol.Failure {
 	if failure := c.inspect(); failure != nil {
 		return failure
 	}
+	call.Job = c.jobOf(call)
 	if call.Role == exchange.App {
 		if failure := c.checkTarget(call, c.r.Header); failure != nil {
 			return failure
@@ -159,7 +160,7 @@ func (g *Gate) screen(call *request, r *http.Request) *protocol.Failure {
 	case r.Method == http.MethodConnect:
 		return &protocol.Failure{Status: http.StatusMethodNotAllowed, Reason: "the gate does not support CONNECT"}
 	case g.requests.Load() > int64(g.cfg.Limits.Requests):
-		return protocol.Unavailable("too many requests in progress at this node")
+		return protocol.Busy("too many requests in progress at this node")
 	}
 	return nil
 }

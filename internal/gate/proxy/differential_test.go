@@ -97,7 +97,7 @@ var (
 		"Location: https://login.example/a", "Set-Cookie: a=1; Path=/; HttpOnly", "Set-Cookie: b=2; path=/ui; Secure",
 		"Set-Cookie: c=3", `Etag: "1"`, "Cache-Control: no-cache", "Vary: Origin", "Access-Control-Allow-Origin: *",
 		`Www-Authenticate: Bearer realm="x"`, "X-Twice: a", "X-Twice: b", "Retry-After: 3", "Mcp-Session-Id: 1",
-		"Server: echo",
+		"Server: echo", "Content-Location: /jobs/2", `Link: <{origin}/a>; rel="next"`, "X-Digest: /9j=",
 	}
 )
 
@@ -247,9 +247,11 @@ func (e *echoServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 
 	maps.Copy(w.Header(), response.header.Clone())
-	if location := w.Header().Get("Location"); location != "" {
-		own := strings.NewReplacer("{origin}", seen.origin, "{prefix}", seen.prefix)
-		w.Header().Set("Location", own.Replace(location))
+	own := strings.NewReplacer("{origin}", seen.origin, "{prefix}", seen.prefix)
+	for _, values := range w.Header() {
+		for i, value := range values {
+			values[i] = own.Replace(value)
+		}
 	}
 	for name := range response.trailer {
 		w.Header().Add("Trailer", name)

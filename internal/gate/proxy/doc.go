@@ -52,7 +52,7 @@
 //   - decide.go: the order of the steps
 //   - parse_head.go, parse_names.go: Parse, which finds what a request says
 //   - resolve.go, job_search.go: Resolve, which finds its target
-//   - authorize.go, guard.go: Authorize, and its checks of what comes later in a request
+//   - authorize.go, guard*.go: Authorize, and its checks of what comes later in a request
 //   - route.go, base_url.go, group_paths.go, model_route.go, key_models.go: the rules of those steps
 //   - api_keys.go, admission.go: authentication and limits
 //   - upload.go, body.go, spool.go, inspect.go: reading and buffering a request's body

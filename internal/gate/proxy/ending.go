@@ -64,7 +64,7 @@ func (call *request) refusalReason(status int, key *clientKey) string {
 	case http.StatusRequestEntityTooLarge:
 		return traffic.RefusedTooLarge
 	case http.StatusTooManyRequests:
-		if call.Result.RefusedByMember || call.rejectedFor("rate") || call.rejectedFor("concurrent") {
+		if call.Result.RefusedByMember || isOwnLimit(call.failure) {
 			return traffic.RefusedLimit
 		}
 		return traffic.RefusedOverload

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"math/rand/v2"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -122,8 +123,7 @@ func (call *request) setFailureHeaders(header http.Header, failure *protocol.Fai
 
 	header.Set("Cache-Control", "no-store")
 	if limited || failure.Status == http.StatusServiceUnavailable {
-		seconds := int(math.Ceil(failure.RetryAfter.Seconds()))
-		header.Set("Retry-After", strconv.Itoa(max(1, seconds)))
+		header.Set("Retry-After", strconv.Itoa(retrySeconds(failure)))
 	}
 
 	// Tell SDKs not to retry if they would sleep for a long Retry-After, or if so many servers have
@@ -132,6 +132,22 @@ func (call *request) setFailureHeaders(header http.Header, failure *protocol.Fai
 	if longWait || clientside.Exhausted(call.Exchange) {
 		header.Set(protocol.HeaderShouldRetry, "false")
 	}
+}
+
+// retrySeconds returns a failure's Retry-After. Load refuses many clients at once, so those get
+// different times. A client's own limit says exactly when it may return.
+func retrySeconds(failure *protocol.Failure) int {
+	const spread = 5
+	seconds := max(1, int(math.Ceil(failure.RetryAfter.Seconds())))
+	if failure.RetryAfter == 0 || isOwnLimit(failure) {
+		return seconds
+	}
+	return seconds + rand.IntN(spread) //nolint:gosec // it is no secret
+}
+
+// isOwnLimit reports whether a failure is about a limit of the client or of its key.
+func isOwnLimit(failure *protocol.Failure) bool {
+	return failure != nil && (failure.Rejection == "rate" || failure.Rejection == "concurrent")
 }
 
 // writeFailure uses the error format that the client expects: that of gRPC, or of its HTTP API.

@@ -59,9 +59,7 @@ func fleetSettings() proxy.Settings {
 // use everything, "chat" and "video" only that group, "twice" and "twice-too" may send two requests
 // between them, and "pair" two at a time.
 type fleet struct {
-	// kind is that of all model servers.
-	kind string
-	t    *testing.T
+	t *testing.T
 	// entry has the gate that clients use.
 	entry *gatetest.Node
 	nodes []*gatetest.Node
@@ -126,7 +124,6 @@ func startFleet(t *testing.T, server fleetServer, withApp bool, change ...func(*
 	}
 	world.Serve(f.nodes[0], 7)
 	f.entry = f.nodes[1]
-	f.kind = f.entry.Shared.Cluster.Kind("chat").Name
 	if withApp {
 		f.entry = &gatetest.Node{}
 		f.app, f.entry.Address = runAppGate(t)
@@ -168,11 +165,10 @@ func (f *fleet) handler(node string, server fleetServer) http.HandlerFunc {
 
 // follow gives the application gate a table in which some groups have no server.
 func (f *fleet) follow(down ...string) {
-	table := f.nodes[0].Gate.AppTable(nil, nil)
+	table := f.nodes[0].Gate.AppTable(fleetGroups, nil)
 	table.Quorum = true
-	table.Groups = map[string]routing.Group{}
 	for _, group := range fleetGroups {
-		routes := routing.Group{Primary: routing.Primary{Exists: true}, Kind: f.kind}
+		routes := routing.Group{Primary: routing.Primary{Exists: true}, Kind: table.Groups[group].Kind}
 		if !slices.Contains(down, group) {
 			routes.Primary = routing.Primary{Exists: true, Node: "n1", Epoch: 7}
 			routes.Members = []string{"n1", "n2"}

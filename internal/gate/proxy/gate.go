@@ -27,6 +27,7 @@ import (
 	"github.com/hastate/hastate/internal/gate/clientside"
 	"github.com/hastate/hastate/internal/gate/downstream"
 	"github.com/hastate/hastate/internal/gate/exchange"
+	"github.com/hastate/hastate/internal/gate/jobs"
 	"github.com/hastate/hastate/internal/gate/responses"
 	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/gate/serverside"
@@ -110,6 +111,7 @@ func assemble(cfg Config, view *routing.View) (*Gate, error) {
 
 	g := &Gate{cfg: cfg, log: cfg.Logger, pass: rand.Text(), shared: newShared(&cfg, view)}
 	g.shared.Limits.HoldTimeIsSet = holdTimeIsSet
+	g.shared.Jobs = jobs.New(cfg.SpoolDir, cfg.Logger)
 	g.spool = &buffer.Spool{Fallback: cfg.SpoolDir}
 	if cfg.app != nil {
 		g.spool = &cfg.app.spool

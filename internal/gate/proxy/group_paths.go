@@ -58,6 +58,12 @@ func (o *ownPaths) has(group, method, path string) bool {
 	return rules.once.Matches(method, path) || rules.stateless.Matches(method, path)
 }
 
+// literals returns how many segments of a request's path a group spells out, or -1.
+func (o *ownPaths) literals(group, method, path string) int {
+	rules := o.rules[group]
+	return max(rules.once.Literals(method, path), rules.stateless.Literals(method, path))
+}
+
 // owners returns the groups that have a request as their own, or nil.
 func (o *ownPaths) owners(method, path string) []string {
 	if !o.all.Matches(method, path) {
@@ -67,14 +73,16 @@ func (o *ownPaths) owners(method, path string) []string {
 }
 
 // isOwnServer reports whether a group runs a program of which the gate knows only what the operator
-// says. Without Protect or any listed path, the operator has left that to the known APIs.
+// says. A group that lists no path leaves that to the known APIs if its route is not protected, or if
+// its program was written for hastate.
 func (g *Gate) isOwnServer(route Route) bool {
 	kind := g.shared.Cluster.KindName(route.Group)
 	if local := g.server.Server(route.Group); local != nil && kind == "" {
 		kind = local.Kind
 	}
 	_, listsPaths := g.own.rules[route.Group]
-	return kind != "" && (listsPaths || route.Protect) && kinds.Of(kind).Generic
+	hasInstanceService := kind == "grpc"
+	return kind != "" && (listsPaths || (route.Protect && !hasInstanceService)) && kinds.Of(kind).Generic
 }
 
 // takesOnlyListed reports whether a request is closed to a route's servers unless their group lists it.
@@ -93,6 +101,7 @@ func (g *Gate) classify(route Route, h *head, info reqinfo.Info) reqinfo.Info {
 	case info.Unrated || h.method == http.MethodOptions:
 	case asStateless > asOnce:
 		info.SetStateless()
+		info.Slotless = info.Slotless && !g.isOwnServer(route) // its /decode may be its main work
 	case asOnce > 0 || (!h.reads() && g.isOwnServer(route)):
 		info.SetOnce()
 	}
@@ -141,8 +150,7 @@ func (g *Gate) claimOn(h *head) claim {
 	}
 	isAlone := !h.hasChoice() && slices.Contains(owners, h.route.Group)
 	spelled := slices.DeleteFunc(slices.Clone(owners), func(group string) bool {
-		rules := g.own.rules[group]
-		return !isAlone && max(rules.once.Literals(h.method, path), rules.stateless.Literals(h.method, path)) < standard
+		return !isAlone && g.own.literals(group, h.method, path) < standard
 	})
 	if len(spelled) > 0 {
 		return claim{groups: spelled, listed: true}

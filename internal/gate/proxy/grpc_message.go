@@ -34,21 +34,24 @@ func (c *content) nameInMessage(method string) string {
 		return ""
 	}
 
-	// The name is field 1 in all of these methods.
-	message := c.messageStart()
+	return string(firstField(c.messageStart())) // the name is field 1 in all of these methods
+}
+
+// firstField returns the bytes in field 1 of a protobuf message, or nil.
+func firstField(message []byte) []byte {
 	for len(message) > 0 {
 		number, kind, length := protowire.ConsumeField(message)
 		if length < 0 {
-			return ""
+			return nil
 		}
 		if number == 1 && kind == protowire.BytesType {
 			_, _, tagLength := protowire.ConsumeTag(message)
-			name, _ := protowire.ConsumeString(message[tagLength:])
-			return name
+			value, _ := protowire.ConsumeBytes(message[tagLength:])
+			return value
 		}
 		message = message[length:]
 	}
-	return ""
+	return nil
 }
 
 // messageStart returns the start of the request's first gRPC message, decompressed, and leaves the

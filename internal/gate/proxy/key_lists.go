@@ -4,12 +4,12 @@ package proxy
 
 import (
 	"bytes"
+	"encoding/binary"
 	"io"
 	"net/http"
-	"slices"
-	"strings"
 
 	"github.com/tidwall/gjson"
+	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/hastate/hastate/internal/gate/jsonscan"
 	"github.com/hastate/hastate/internal/gate/protocol"
@@ -18,11 +18,14 @@ import (
 // repositoryIndex lists the models of an Open Inference Protocol server, as a bare array.
 const repositoryIndex = "/v2/repository/index"
 
+// grpcIndex is that list in gRPC.
+const grpcIndex = "/inference.GRPCInferenceService/RepositoryIndex"
+
 // hidesModels reports whether a request asks for a list of which its key may see only a part.
 func (call *request) hidesModels() bool {
 	path := call.Info.CleanPath
 	_, isList := listFormats[path]
-	return call.key.policy.Restricts() && (isList || path == ollamaLoaded || path == repositoryIndex)
+	return call.key.policy.Restricts() && (isList || path == ollamaLoaded || path == repositoryIndex || path == grpcIndex)
 }
 
 // hideInResponse applies hideModels to a server's response.
@@ -32,11 +35,17 @@ func (g *Gate) hideInResponse(call *request, res *http.Response) error {
 	}
 	list, err := io.ReadAll(io.LimitReader(res.Body, DefaultLimits.KeptBody))
 	_ = res.Body.Close()
+	switch {
+	case err != nil:
+	case call.Info.CleanPath == grpcIndex:
+		list, err = g.hideInIndex(call, res.Header.Get("Grpc-Encoding"), list)
+	default:
+		list = g.hideModels(call, call.Group, list)
+	}
 	if err != nil {
 		return &protocol.Failure{Status: http.StatusBadGateway, Started: true, Reason: err.Error()}
 	}
 
-	list = g.hideModels(call, call.Group, list)
 	res.Body = io.NopCloser(bytes.NewReader(list))
 	res.ContentLength = -1
 	res.Header.Del("Content-Length")
@@ -54,25 +63,40 @@ func (g *Gate) hideModels(call *request, group string, list []byte) []byte {
 			!g.keyMayRun(call.key.policy, group, ollamaList.nameOf(entry))
 	}
 
-	if whole := gjson.ParseBytes(list); whole.IsArray() {
-		return []byte(withoutEntries(whole, hidden))
-	}
-	for _, format := range []listFormat{openAIList, ollamaList} {
-		if array := gjson.GetBytes(list, format.arrayField); array.IsArray() {
-			end := array.Index + len(array.Raw)
-			list = slices.Concat(list[:array.Index], []byte(withoutEntries(array, hidden)), list[end:])
-		}
-	}
-	return list
+	list = jsonscan.WithoutEntries(list, openAIList.arrayField, hidden)
+	return jsonscan.WithoutEntries(list, ollamaList.arrayField, hidden)
 }
 
-// withoutEntries returns a JSON array without its hidden entries.
-func withoutEntries(array gjson.Result, hidden func(gjson.Result) bool) string {
-	var kept []string
-	for _, entry := range array.Array() {
-		if !hidden(entry) {
-			kept = append(kept, entry.Raw)
+// hideInIndex is hideModels for the response to grpcIndex. Its one message has an entry in each field
+// 1, whose own field 1 is the name.
+func (g *Gate) hideInIndex(call *request, encoding string, response []byte) ([]byte, error) {
+	if len(response) < grpcHeaderBytes {
+		return response, nil // the call has failed
+	}
+	message := response[grpcHeaderBytes:]
+	if compressed := response[0] != 0; compressed {
+		plain, err := decompressMessage(encoding, bytes.NewReader(message))
+		if err != nil {
+			return nil, err
+		}
+		message, err = io.ReadAll(io.LimitReader(plain, DefaultLimits.KeptBody))
+		if err != nil {
+			return nil, err
 		}
 	}
-	return "[" + strings.Join(kept, ",") + "]"
+
+	kept := make([]byte, grpcHeaderBytes)
+	for len(message) > 0 {
+		_, _, length := protowire.ConsumeField(message)
+		if length < 0 {
+			return nil, protowire.ParseError(length)
+		}
+		field := message[:length]
+		if g.keyMayRun(call.key.policy, call.Group, string(firstField(firstField(field)))) {
+			kept = append(kept, field...)
+		}
+		message = message[length:]
+	}
+	binary.BigEndian.PutUint32(kept[1:], uint32(len(kept)-grpcHeaderBytes)) //nolint:gosec // it is below KeptBody
+	return kept, nil
 }

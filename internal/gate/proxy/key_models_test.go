@@ -12,6 +12,8 @@ import (
 	"net/url"
 	"path"
 	"regexp"
+	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -81,12 +83,24 @@ func namesForServer(r *http.Request, body []byte) []string {
 	}
 
 	names := r.URL.Query()["model"]
-	var fields struct{ Model, Name string }
+	var fields struct {
+		Model, Name string
+		LoraPath    any `json:"lora_path"`
+		Parameters  struct {
+			AdapterID string `json:"adapter_id"`
+		}
+	}
 	_ = json.NewDecoder(bytes.NewReader(bytes.ReplaceAll(body, []byte{0}, nil))).Decode(&fields) // UTF-16 too
 	if fields.Model == "" && path.Clean(r.URL.Path) == "/api/show" {
 		fields.Model = fields.Name
 	}
 	names = append(names, fields.Model)
+
+	// Only Ollama finds a model that no route has, and it has no adapters.
+	adapters := strings.Fields(strings.Trim(fmt.Sprint(fields.LoraPath), "[]") + " " + fields.Parameters.AdapterID)
+	names = append(names, slices.DeleteFunc(adapters, func(name string) bool {
+		return strings.Contains(strings.ToLower(name), "secret")
+	})...)
 
 	switch kind := r.Header.Get("Content-Type"); {
 	case strings.HasPrefix(kind, "multipart/"):
@@ -123,6 +137,9 @@ func TestKeys_GeneratedRequestsReachOnlyTheirModels(t *testing.T) {
 				store := &sharedStore{unrouted: setup.unrouted}
 				f := startFleet(t, store.serve, setup.withApp, gatetest.OfKind(setup.kind), func(c *proxy.Config) {
 					c.Groups["chat"] = proxy.GroupPaths{Paths: []string{"/api/**", "/v2/models/**"}}
+					if setup.unrouted == "" {
+						c.Groups["churn"] = proxy.GroupPaths{Paths: []string{"/**"}}
+					}
 					if setup.withApp {
 						c.Routes[0].ServedModel = "chat" // other names become aliases
 					}
@@ -227,7 +244,10 @@ func generateNamingBody(d dice, r *rawRequest, name string) {
 	default:
 		key := d.oneOf("model", "model", "Model", `\u006dodel`, "name", "Name")
 		before := d.oneOf("", "", `"model":"chat",`, `"model":"",`, `"name":"chat",`, `"x":"`+filler+`",`)
-		r.body = fmt.Sprintf(`{%s"%s":%q%s}`, before, key, name, d.oneOf("", `,"name":null`)) + d.oneOf("", "", " {}")
+		after := d.oneOf("", "", "", `,"name":null`, `,"lora_path":NAME`, `,"y":"`+filler+`","lora_path":["a",NAME]`,
+			`,"parameters":{"seed":[1],"Adapter_\u0069d":NAME}`)
+		after = strings.Replace(after, "NAME", strconv.Quote(generateName(d)), 1)
+		r.body = fmt.Sprintf(`{%s"%s":%q%s}`, before, key, name, after) + d.oneOf("", "", " {}")
 		if d.oneIn(20) {
 			r.body = strings.Join(strings.Split(r.body, ""), "\x00") + "\x00"
 		}

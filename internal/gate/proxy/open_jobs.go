@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/gate/inference"
+	"github.com/hastate/hastate/internal/gate/jobs"
 )
 
 // jobPatience is how long a job counts as open after the last request about it.
@@ -28,6 +29,21 @@ func (g *Gate) noteJob(call *request) {
 	if inference.Job(http.MethodGet, path) || g.own.all.MatchesByWildcard(http.MethodGet, path) {
 		g.lastJob.Store(call.Group, time.Now())
 	}
+}
+
+// jobOf returns Facts.Job. What a group lists as its own path is its server's business.
+func (g *Gate) jobOf(call *request) *jobs.Request {
+	path := call.Info.ServerPath
+	if call.KeyName == "" || call.Info.Stateless || g.cfg.APIKeys == nil {
+		return nil
+	}
+	job := jobs.Parse(path)
+	if job == nil || g.own.has(call.Group, call.head.method, path) {
+		return nil
+	}
+	job.Owner = call.KeyName
+	job.Checked = g.cfg.APIKeys.file.HasOther(call.KeyName)
+	return job
 }
 
 // HasOpenJobs reports whether a client has recently created a job of a group through this gate, or

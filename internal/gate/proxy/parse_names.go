@@ -41,6 +41,8 @@ type names struct {
 	// others are the further names that some server could take from the request. They are collected
 	// only for a key that is limited to some models.
 	others []string
+	// adapters are the names in adapter fields, for such a key.
+	adapters []string
 }
 
 // parseNames finds the request's names. It reads no more of the body than its route or its key
@@ -89,6 +91,9 @@ func (c *content) parseNames(h *head, limited bool) (names, *protocol.Failure) {
 	}
 
 	found.others, failure = c.otherNames(h, found.model)
+	if c.fields != nil {
+		found.adapters = c.fields.TakeAdapters()
+	}
 	return found, failure
 }
 
@@ -244,8 +249,7 @@ func (c *content) otherNames(h *head, model string) ([]string, *protocol.Failure
 		others = slices.DeleteFunc(others, func(name string) bool { return name == model })
 	}
 
-	known := inference.MayBeKnown(h.method, path) && hintInPath(path) == "" && !hasNoModelField(path)
-	if !h.hasBody || h.webSocket || !known {
+	if !h.mayNameInBody() {
 		return others, nil
 	}
 	c.tolerant = false
@@ -271,6 +275,14 @@ func (c *content) otherNames(h *head, model string) ([]string, *protocol.Failure
 		others = append(others, modelsInQuery(string(form))...)
 	}
 	return others, nil
+}
+
+// mayNameInBody reports whether some server may take the request for a known API that has names in its
+// body.
+func (h *head) mayNameInBody() bool {
+	path := h.info.ServerPath
+	return h.hasBody && !h.webSocket && inference.MayBeKnown(h.method, path) && hintInPath(path) == "" &&
+		!hasNoModelField(path)
 }
 
 // modelsInQuery returns each model that a server could find in a query or a URL-encoded form.

@@ -219,12 +219,21 @@ func (w *reply) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	ctx := w.request.Context()
 
 	// The reverse proxy adds the server's headers only after this call.
-	if call := requestOf(ctx); !call.FromGate() {
+	call := requestOf(ctx)
+	if !call.FromGate() {
 		call.Identify(w.Header())
 	}
 	// Its copying would not notice that the exchange ends.
 	context.AfterFunc(ctx, func() { _ = conn.Close() })
-	return &socket{Conn: conn, writeTimeout: w.stall.limit}, buffered, nil
+	client := &socket{Conn: conn, writeTimeout: w.stall.limit}
+	if !call.checksSocket() {
+		return client, buffered, nil
+	}
+	refused := func(err error) {
+		call.Config.Rejections.Add(1, call.Group, "key")
+		call.Config.Log.Info("closed a WebSocket", "request_id", call.ID, "key_name", call.key.name, "reason", err)
+	}
+	return &checkedSocket{socket: client, frames: frameChecker{lacks: call.grant.lacks}, refused: refused}, buffered, nil
 }
 
 // socket is a client's WebSocket. The client alone must not keep it open, because a switchover

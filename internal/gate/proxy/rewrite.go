@@ -115,7 +115,7 @@ func (g *Gate) rewriteResponse(call *request, res *http.Response) {
 	// From here on, only a stream that can be resumed needs the request's body.
 	call.content.original = nil
 	call.selectSubprotocol(res)
-	call.restoreBase(res)
+	g.restoreBase(call, res)
 	events := stream.New(call.Exchange, res, call.reply.writeNow)
 	if resumable := clientside.Resume(call.Exchange, events); !resumable {
 		call.Body.Release()

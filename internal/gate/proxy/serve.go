@@ -44,7 +44,7 @@ func (g *Gate) serve(w http.ResponseWriter, original *http.Request, from handove
 
 	call, r := g.open(w, original, app)
 	search := call.takeOver(from)
-	g.shared.Pacer.Admit(g.requests.Load())
+	g.shared.Pacer.Admit(g.requests.Load(), func() string { return g.nameInBacklog(r) })
 
 	// The reverse proxy panics to cut a response, which leaves complete unset.
 	complete := false

@@ -3,10 +3,13 @@
 package proxy
 
 import (
-	"cmp"
 	"net/http"
 	"net/url"
+	"regexp"
+	"slices"
 	"strings"
+
+	"github.com/hastate/hastate/internal/gate/inference"
 )
 
 // This file makes the URLs that a server builds work for its client.
@@ -41,25 +44,68 @@ func (call *request) describeURL(in, out http.Header) {
 	}
 }
 
-// restoreBase puts the client's base URL before the paths in a response's redirect and cookies. A
-// server that has read forwardedPrefix has done so itself.
-func (call *request) restoreBase(res *http.Response) {
+// urlHeaderEndings are those of the headers whose whole value is a URL, such as Content-Location,
+// Operation-Location and HX-Redirect.
+var urlHeaderEndings = []string{"location", "-url", "-uri", "-redirect", "-asyncoperation", "service-worker-allowed"}
+
+// embeddedURLs finds the URLs in the headers that have other text too. The URL is the second group.
+var embeddedURLs = map[string]*regexp.Regexp{
+	"Link":             regexp.MustCompile(`(<)([^>]*)`),
+	"Refresh":          regexp.MustCompile(`(?i)([;,]\s*(?:url\s*=\s*)?['"]?)(.+)`),
+	"Www-Authenticate": regexp.MustCompile(`(?i)(resource_metadata=")([^"]*)`),
+}
+
+// restoreBase puts the client's base URL before the paths in a response's headers. A server that has
+// read forwardedPrefix has done so itself.
+func (g *Gate) restoreBase(call *request, res *http.Response) {
 	prefix := call.clientPrefix()
 	if prefix == "" {
 		return
 	}
 	client := call.reply.request
-	hosts := [...]string{client.Host, cmp.Or(client.Header.Get("X-Forwarded-Host"), client.Host)}
-
-	if location := res.Header.Get("Location"); location != "" {
+	atBase := func(location string) string {
 		origin, host, rest := cutOrigin(location)
-		if origin == "" || strings.EqualFold(host, hosts[0]) || strings.EqualFold(host, hosts[1]) {
-			res.Header.Set("Location", origin+withPrefix(prefix, rest))
+		isOwn := strings.EqualFold(host, client.Host) || strings.EqualFold(host, client.Header.Get("X-Forwarded-Host"))
+		if origin != "" && !isOwn {
+			return location
+		}
+		return origin + withPrefix(prefix, rest)
+	}
+
+	for name, values := range res.Header {
+		for i, value := range values {
+			switch pattern := embeddedURLs[name]; {
+			case name == "Set-Cookie":
+				values[i] = cookieWithPrefix(prefix, value)
+			case pattern != nil:
+				values[i] = pattern.ReplaceAllStringFunc(value, func(match string) string {
+					groups := pattern.FindStringSubmatch(match)
+					return groups[1] + atBase(groups[2])
+				})
+			case g.holdsURL(call.Group, name, value):
+				values[i] = atBase(value)
+			}
 		}
 	}
-	for i, cookie := range res.Header["Set-Cookie"] {
-		res.Header["Set-Cookie"][i] = cookieWithPrefix(prefix, cookie)
+}
+
+// holdsURL reports whether the whole value of a header is a URL. If its name does not say so, the value
+// must: a checksum or a file's name may begin with a slash too.
+func (g *Gate) holdsURL(group, name, value string) bool {
+	name = strings.ToLower(name)
+	if strings.HasPrefix(name, "x-accel-") { // it is for a proxy in front of the gate
+		return false
 	}
+	if slices.ContainsFunc(urlHeaderEndings, func(ending string) bool { return strings.HasSuffix(name, ending) }) {
+		return true
+	}
+
+	origin, _, rest := cutOrigin(value)
+	if origin != "" {
+		return rest != "/" // an origin alone, as in the headers of CORS, has no path
+	}
+	path, _, _ := strings.Cut(value, "?")
+	return g.own.literals(group, http.MethodOptions, path) > 0 || inference.StandardLiterals(http.MethodOptions, path) > 0
 }
 
 // cutOrigin splits a URL before its path. origin and host are empty for a relative one.

@@ -12,10 +12,26 @@ import (
 	"github.com/hastate/hastate/internal/gate/traffic"
 )
 
-// mustShed reports whether the gate is too short of CPU for a request. A health check still passes,
-// or a load balancer would move all of the load to the next gate.
+// mustShed reports whether the gate is too short of CPU for a request, and its key is a cause of that.
+// A health check still passes, or a load balancer would move all of the load to the next gate.
 func (g *Gate) mustShed(r *http.Request) bool {
-	return g.shared.Pacer.Backlog.IsFull() && !inference.HealthCheck(r.Method, r.URL.Path)
+	backlog := &g.shared.Pacer.Backlog
+	return backlog.IsFull() && !inference.HealthCheck(r.Method, r.URL.Path) && backlog.HasShare(g.nameInBacklog(r))
+}
+
+// nameInBacklog returns the name of a request's key without waiting for anything. All requests without
+// a known key share "", so that made-up keys gain nothing.
+func (g *Gate) nameInBacklog(r *http.Request) string {
+	switch keys := offeredKeys(r); {
+	case g.hasPass(r):
+		return r.Header.Get(protocol.HeaderClient)
+	case len(keys) == 0 || !g.requiresKeys():
+		return ""
+	case g.shared.IsApp:
+		return g.client.KeyNames.Name(r.Context(), g.cfg.Group, keys, 0)
+	default:
+		return g.cfg.APIKeys.file.Name(keys[0])
+	}
 }
 
 // shed refuses such a request. Each refusal takes time from the requests that are served, so it is

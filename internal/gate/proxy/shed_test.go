@@ -19,12 +19,13 @@ import (
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
-// overload fills the backlogs of gates. The returned function empties them.
+// overload fills the backlogs of gates with requests of the key "all", and without a key. The returned function empties them.
 func overload(nodes ...*gatetest.Node) (end func()) {
-	each := func(change func(*exchange.Backlog)) {
+	each := func(change func(*exchange.Backlog, string)) {
 		for _, node := range nodes {
 			for range exchange.MaxBacklog + exchange.MaxBurst {
-				change(&node.Shared.Pacer.Backlog)
+				change(&node.Shared.Pacer.Backlog, "a")
+				change(&node.Shared.Pacer.Backlog, "")
 			}
 		}
 	}
@@ -39,7 +40,7 @@ func expectShed(t *testing.T, entry *gatetest.Node) {
 	if res.StatusCode != http.StatusTooManyRequests || !strings.Contains(text, "than its CPU can carry") {
 		t.Errorf("got %d %s", res.StatusCode, text)
 	}
-	if res.Header.Get("Retry-After") != "1" || res.Close {
+	if res.Header.Get("Retry-After") == "" || res.Close {
 		t.Errorf("the refusal has the headers %v, and closes the connection: %v", res.Header, res.Close)
 	}
 	if took := time.Since(began); took > time.Second {
@@ -59,6 +60,22 @@ func TestShed_TheClientGets429AtOnce(t *testing.T) {
 
 		end()
 		f.expect(embed, forChat, "200")
+	})
+}
+
+func TestShed_SparesOtherKeysAndSpreadsTheRetries(t *testing.T) {
+	eachEntry(t, func(string, string, http.ResponseWriter, *http.Request) {}, func(f *fleet) {
+		defer overload(f.nodes...)()
+		f.expect(embed, forChat, "200", "Authorization", "Bearer chat")
+
+		waits := map[string]bool{}
+		for range 30 {
+			res, _ := gatetest.Ask(f.t, f.entry, "POST", "/v1/embeddings", forChat, "Authorization", "Bearer all")
+			waits[res.Header.Get("Retry-After")] = true
+		}
+		if len(waits) < 2 || waits[""] {
+			f.t.Errorf("the refused clients return after %v", waits)
+		}
 	})
 }
 

@@ -78,6 +78,11 @@ type Fields struct {
 	// renamed is set by RenameEdits.
 	renamed bool
 
+	// finder is nil until FindAdapters.
+	finder *jsonscan.Finder
+	// adapters are for TakeAdapters.
+	adapters []string
+
 	// sequence is set if a JSON body has sequenceField.
 	sequence bool
 	// ignoreSequence is set if that means nothing at the request's path.
@@ -125,6 +130,11 @@ func (f *Fields) Scan(p []byte) error {
 	}
 	if f.scanner.Object {
 		f.findSequence(p)
+	}
+	if f.scanner.Object && f.finder != nil {
+		if err := f.finder.Scan(p); err != nil {
+			return &Error{err.Error()}
+		}
 	}
 	if f.form != nil {
 		f.form.scan(p)

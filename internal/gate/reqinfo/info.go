@@ -14,6 +14,7 @@ import (
 
 	"github.com/hastate/hastate/internal/engine/kinds"
 	"github.com/hastate/hastate/internal/gate/dialect"
+	"github.com/hastate/hastate/internal/gate/inference"
 	"github.com/hastate/hastate/internal/gate/jsonscan"
 )
 
@@ -38,6 +39,8 @@ type Info struct {
 	RunsOnce bool
 	// Idempotent is set if HTTP allows the request to run twice.
 	Idempotent bool
+	// Slotless is set if the server needs none of its capacity for the request, as to count tokens.
+	Slotless bool
 	// Session is set for a WebSocket or gRPC stream that any server of a pool may take.
 	Session bool
 	// Streams is set if the request asks for a streamed response.
@@ -64,7 +67,8 @@ func New(method, serverPath string, hasBody bool) Info {
 	}
 	return Info{
 		Endpoint: e, ServerPath: serverPath, CleanPath: path.Clean(rooted),
-		Kept: !hasBody, Pinned: hasBody, MayStore: e.Generates && e.Dialect.Stores,
+		Slotless: e.Unrated || method == http.MethodOptions || inference.Slotless(method, serverPath),
+		Kept:     !hasBody, Pinned: hasBody, MayStore: e.Generates && e.Dialect.Stores,
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -127,7 +128,12 @@ type toServer struct{ visit *Visit }
 // RoundTrip implements http.RoundTripper.
 func (t toServer) RoundTrip(req *http.Request) (*http.Response, error) {
 	t.visit.attempt.NoteSent()
-	return t.visit.server.gate.Transports.For(t.visit.request.GRPC).RoundTrip(req)
+	request := t.visit.request
+	server := t.visit.server.gate.Transports.For(request.GRPC)
+	if request.Job != nil {
+		return request.Config.Jobs.RoundTrip(server.RoundTrip, req, request.Group, request.Job)
+	}
+	return server.RoundTrip(req)
 }
 
 // CheckLease fails a response that has begun after the end of its lease. This host may have been
@@ -176,12 +182,16 @@ func (v *Visit) Accept(ctx context.Context, res *http.Response) {
 	}
 }
 
-// hideAddress turns a redirect to the server's own address, which no client reaches, into a path.
-// A server builds such a URL if it gets that address as Host.
+// hideAddress turns the URLs in a response's headers into paths if they have the server's own address,
+// which no client reaches. A server builds such a URL if it gets that address as Host.
 func (s *Server) hideAddress(res *http.Response) {
-	for _, scheme := range [...]string{"http://", "https://"} {
-		if path, isOwn := strings.CutPrefix(res.Header.Get("Location"), scheme+s.Address+"/"); isOwn {
-			res.Header.Set("Location", "/"+strings.TrimLeft(path, "/")) // "//" would begin a host
+	for _, values := range res.Header {
+		for i, value := range values {
+			if !strings.Contains(value, s.Address) {
+				continue
+			}
+			own := regexp.MustCompile(`https?://` + regexp.QuoteMeta(s.Address) + `/+`) // "//" would begin a host
+			values[i] = own.ReplaceAllLiteralString(value, "/")
 		}
 	}
 }

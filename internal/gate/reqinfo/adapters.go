@@ -1,0 +1,37 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package reqinfo
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/hastate/hastate/internal/gate/jsonscan"
+)
+
+// AdapterFields select an adapter by its name, at SGLang and at TGI.
+var AdapterFields = []string{"lora_path", "lora_name", "adapter_id"}
+
+// maxAdapters bounds the different names that wait for TakeAdapters.
+const maxAdapters = 1024
+
+// FindAdapters makes Scan collect the names in the AdapterFields of a JSON body.
+func (f *Fields) FindAdapters() {
+	f.finder = &jsonscan.Finder{Names: AdapterFields, OnValue: func(name string) error {
+		if slices.Contains(f.adapters, name) {
+			return nil
+		}
+		if len(f.adapters) == maxAdapters {
+			return fmt.Errorf("the request names more than %d adapters", maxAdapters)
+		}
+		f.adapters = append(f.adapters, name)
+		return nil
+	}}
+}
+
+// TakeAdapters returns the names that Scan has found since the last call.
+func (f *Fields) TakeAdapters() []string {
+	adapters := f.adapters
+	f.adapters = nil
+	return adapters
+}
