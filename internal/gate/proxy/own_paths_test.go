@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate/internal/gate/proxy"
@@ -88,21 +89,21 @@ func TestWildcard_LeavesStandardPathsToOtherModels(t *testing.T) {
 }
 
 func TestFleet_AMissingStoredResponseGets404AtOnce(t *testing.T) {
-	storing := func(c *proxy.Config) {
-		gatetest.WithStore(t)(c)
-		c.StoreResponses = false
-		c.Routes[2].StoreResponses = true
-	}
-	lacksIt := func(_, _ string, w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNotFound) }
-	eachEntry(t, lacksIt, func(f *fleet) {
+	synctest.Test(t, func(t *testing.T) {
+		lacksIt := func(_, _ string, w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNotFound) }
+		f := startFleet(t, lacksIt, true, gatetest.WithStore(t), func(c *proxy.Config) {
+			c.StoreResponses = false
+			c.Routes[2].StoreResponses = true
+		})
+
 		began := time.Now()
 		f.expect("GET /v1/responses/resp_hagone", "", "404")
 		f.expect("DELETE /v1/responses/resp_hagone", "", "404")
 		f.expect("GET /v1/responses/resp_ofaserver", "", "404")
 		if waited := time.Since(began); waited >= time.Second {
-			f.t.Errorf("the requests took %v", waited)
+			t.Errorf("the requests took %v", waited)
 		}
-	}, storing)
+	})
 }
 
 func TestBaseURL_IsInEveryHeaderWithAPath(t *testing.T) {
