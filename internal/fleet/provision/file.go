@@ -161,7 +161,7 @@ func (f *File) check(root position) error {
 	if err := checkPathPatterns(f.AllowPaths, root.key("allow_paths")); err != nil {
 		return err
 	}
-	return f.checkBackupLocation(root)
+	return cmp.Or(f.checkSharedPaths(root), f.checkBackupLocation(root))
 }
 
 func (f *File) checkBackupLocation(root position) error {

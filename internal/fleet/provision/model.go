@@ -28,6 +28,7 @@ type Model struct {
 	Health         string               `yaml:"health,omitempty"`
 	Paths          []string             `yaml:"paths,flow,omitempty" input:"list"`
 	Stateless      []string             `yaml:"stateless,flow,omitempty" input:"list"`
+	Shared         bool                 `yaml:"shared,omitempty"`
 	Canary         block                `yaml:"canary,flow,omitempty"`
 	Hosts          []string             `yaml:"hosts,flow,omitempty" input:"list"`
 	Across         hostSets             `yaml:"across,flow,omitempty"`
