@@ -81,8 +81,8 @@ func (g *Gate) isOwnServer(route Route) bool {
 		kind = local.Kind
 	}
 	_, listsPaths := g.own.rules[route.Group]
-	hasInstanceService := kind == "grpc"
-	return kind != "" && (listsPaths || (route.Protect && !hasInstanceService)) && kinds.Of(kind).Generic
+	isPlain := kind == "http" || kind == "tcp" || kind == "grpc-health" // an InstanceService names its own kind
+	return kind != "" && (listsPaths || (route.Protect && isPlain)) && kinds.Of(kind).Generic
 }
 
 // takesOnlyListed reports whether a request is closed to a route's servers unless their group lists it.
