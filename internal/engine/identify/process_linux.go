@@ -80,8 +80,8 @@ func listeningSockets(address string) (sockets []string) {
 	if err != nil || ips[0] == nil {
 		return nil
 	}
-	v4, _ := fs.NetTCP()
-	v6, _ := fs.NetTCP6() // the host may have no IPv6
+	v4, _ := fs.NetTCP()  //nolint:staticcheck // it is read once for each start
+	v6, _ := fs.NetTCP6() //nolint:staticcheck // as above; the host may have no IPv6
 	for _, row := range slices.Concat(v4, v6) {
 		const listening = 0x0A
 		hasAddress := slices.ContainsFunc(ips, row.LocalAddr.Equal) ||

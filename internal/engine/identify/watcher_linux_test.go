@@ -39,6 +39,7 @@ type host struct {
 }
 
 func newHost(t *testing.T) *host {
+	t.Helper()
 	h := &host{t: t, dir: t.TempDir()}
 	h.cfg = Config{
 		Attach: adapter.Config{Kind: adapter.KindHTTP},
