@@ -53,7 +53,10 @@ func newCall(t *testing.T, c *cluster, instances ...serverside.Instance) *call {
 	t.Helper()
 	cfg := configOf(c)
 	serverSide := serverside.New(cfg, instances, warm.Limits{}, nil)
-	request := &call{Exchange: &exchange.Exchange{Config: cfg, Facts: exchange.Facts{Role: exchange.Client}}, gate: New(cfg, serverSide, nil)}
+	request := &call{
+		Exchange: &exchange.Exchange{Config: cfg, Facts: exchange.Facts{Role: exchange.Client}},
+		gate:     New(cfg, serverSide, nil),
+	}
 	request.Owner = request
 	t.Cleanup(func() {
 		request.End()

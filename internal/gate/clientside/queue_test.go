@@ -77,7 +77,12 @@ func TestQueue_CountingTokensNeedsNoSlot(t *testing.T) {
 		p := newFullPool(t)
 		for _, path := range []string{"/tokenize", "/v1/messages/count_tokens", "/v1/responses/input_tokens"} {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-			req, _ := http.NewRequestWithContext(ctx, "POST", "http://"+p.nodes[1].Address+path, strings.NewReader(path))
+			req, _ := http.NewRequestWithContext(
+				ctx,
+				"POST",
+				"http://"+p.nodes[1].Address+path,
+				strings.NewReader(path),
+			)
 			req.Header.Set("Authorization", "Bearer k3")
 			if res, err := gatetest.H2CClient(t).Do(req); err == nil { // the server never responds
 				res.Body.Close()

@@ -77,7 +77,8 @@ func (g *Gate) authorize(key *clientKey, h *head, found *names, t *target) (gran
 
 // limitsNames reports whether a key is limited to some of the models that the routes name.
 func (g *Gate) limitsNames(key *clientKey) bool {
-	return key.policy.Restricts() && slices.ContainsFunc(g.cfg.Routes, func(route Route) bool { return route.Model != "" })
+	return key.policy.Restricts() &&
+		slices.ContainsFunc(g.cfg.Routes, func(route Route) bool { return route.Model != "" })
 }
 
 // needsKey reports whether a request must have an API key. Health checks, CORS preflights and a

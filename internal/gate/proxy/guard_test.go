@@ -67,7 +67,13 @@ func TestKeys_RealtimeMessages(t *testing.T) {
 		frames, _ := io.ReadAll(conn)
 		received <- string(frames)
 	}
-	audio := clientFrame(text, `{"audio":"`+strings.Repeat("x", 70_000)+`"}`) + clientFrame(text, strings.Repeat(" ", 200))
+	audio := clientFrame(
+		text,
+		`{"audio":"`+strings.Repeat("x", 70_000)+`"}`,
+	) + clientFrame(
+		text,
+		strings.Repeat(" ", 200),
+	)
 	other := clientFrame(text, `{"type":"session.update","session":{"model":"fraud"}}`)
 
 	eachEntry(t, server, func(f *fleet) {

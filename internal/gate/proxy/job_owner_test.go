@@ -134,11 +134,25 @@ func generateJobRequest(d dice, id string) (r rawRequest, plain bool) {
 	}
 
 	plain = d.oneIn(2)
-	request := d.oneOf("GET /v1/videos/ID", "GET /v1/videos/ID/content", "DELETE /v1/videos/ID", "GET /v1/images/ID/content")
+	request := d.oneOf(
+		"GET /v1/videos/ID",
+		"GET /v1/videos/ID/content",
+		"DELETE /v1/videos/ID",
+		"GET /v1/images/ID/content",
+	)
 	if !plain {
 		request = d.oneOf("GET", "HEAD", "DELETE", "POST", "PUT") + " " + d.oneOf(
-			"/v1/videos/ID/", "/v1/videos//ID", "/v1/videos/x/../ID", "/v1/videos/./ID", "/v1/videos%2FID",
-			"/v1/%76ideos/ID", "/x/../v1/videos/ID", "/v1/videos/ID/remix", "/v1/images/ID", "/v1/videos/ID?model=video")
+			"/v1/videos/ID/",
+			"/v1/videos//ID",
+			"/v1/videos/x/../ID",
+			"/v1/videos/./ID",
+			"/v1/videos%2FID",
+			"/v1/%76ideos/ID",
+			"/x/../v1/videos/ID",
+			"/v1/videos/ID/remix",
+			"/v1/images/ID",
+			"/v1/videos/ID?model=video",
+		)
 	}
 	r.method, r.target, _ = strings.Cut(strings.Replace(request, "ID", id, 1), " ")
 	r.target = base + r.target

@@ -25,7 +25,8 @@ const grpcIndex = "/inference.GRPCInferenceService/RepositoryIndex"
 func (call *request) hidesModels() bool {
 	path := call.Info.CleanPath
 	_, isList := listFormats[path]
-	return call.key.policy.Restricts() && (isList || path == ollamaLoaded || path == repositoryIndex || path == grpcIndex)
+	return call.key.policy.Restricts() &&
+		(isList || path == ollamaLoaded || path == repositoryIndex || path == grpcIndex)
 }
 
 // hideInResponse applies hideModels to a server's response.

@@ -233,7 +233,11 @@ func (w *reply) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 		call.Config.Rejections.Add(1, call.Group, "key")
 		call.Config.Log.Info("closed a WebSocket", "request_id", call.ID, "key_name", call.key.name, "reason", err)
 	}
-	return &checkedSocket{socket: client, frames: frameChecker{lacks: call.grant.lacks}, refused: refused}, buffered, nil
+	return &checkedSocket{
+		socket:  client,
+		frames:  frameChecker{lacks: call.grant.lacks},
+		refused: refused,
+	}, buffered, nil
 }
 
 // socket is a client's WebSocket. The client alone must not keep it open, because a switchover

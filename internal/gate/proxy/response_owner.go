@@ -173,7 +173,9 @@ func (t *signingTransport) RoundTrip(out *http.Request) (*http.Response, error) 
 	signer := sync.OnceValue(t.signer)
 
 	// A stream is signed event by event.
-	t.call.rewriting.rewriteIDs = stream.Rewriting(func(data []byte) []byte { return signer().Event(data, t.signsOwnID) })
+	t.call.rewriting.rewriteIDs = stream.Rewriting(
+		func(data []byte) []byte { return signer().Event(data, t.signsOwnID) },
+	)
 	res, err := t.gate.RoundTrip(out)
 	if err != nil {
 		return res, err

@@ -105,7 +105,8 @@ func (g *Gate) holdsURL(group, name, value string) bool {
 		return rest != "/" // an origin alone, as in the headers of CORS, has no path
 	}
 	path, _, _ := strings.Cut(value, "?")
-	return g.own.literals(group, http.MethodOptions, path) > 0 || inference.StandardLiterals(http.MethodOptions, path) > 0
+	return g.own.literals(group, http.MethodOptions, path) > 0 ||
+		inference.StandardLiterals(http.MethodOptions, path) > 0
 }
 
 // cutOrigin splits a URL before its path. origin and host are empty for a relative one.

@@ -176,7 +176,10 @@ func TestStreamError_AfterForwardedPart(t *testing.T) {
 // A drain timeout at the primary's gate is reported once, in every format.
 func TestStreamError_DrainThroughPeer(t *testing.T) {
 	for _, c := range apiStreams {
-		drained := &exchange.Exchange{Facts: exchange.Facts{Role: exchange.Member}, Owner: owner{cause: exchange.ErrDrained}}
+		drained := &exchange.Exchange{
+			Facts: exchange.Facts{Role: exchange.Member},
+			Owner: owner{cause: exchange.ErrDrained},
+		}
 		between, err := relay(drained, c.format, c.event, io.ErrClosedPipe)
 		got, err := relay(forClient(), c.format, between, err)
 		if err == nil ||
