@@ -82,6 +82,12 @@ func BenchmarkGateKinds(b *testing.B) {
 			b.Fatal(err)
 		}
 	}})
+	defer func() {
+		// The final comparison of states would never catch up with the lease renewals on so much data.
+		for _, member := range cluster.Running() {
+			member.Crash()
+		}
+	}()
 	cluster.WaitReady()
 	primary, _ := cluster.WaitPrimary(0)
 	var gate string
