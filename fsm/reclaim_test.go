@@ -61,13 +61,16 @@ func TestReclaim_ShrinksFileInUse(t *testing.T) {
 	}
 	want = hashOf(t, m)
 	closeMachine(t, m)
-	if hashOf(t, open(t, options)) != want {
+	m = open(t, options)
+	defer closeMachine(t, m)
+	if hashOf(t, m) != want {
 		t.Error("the state differs after a restart")
 	}
 }
 
 func TestReclaim_GivesWay(t *testing.T) {
 	m, options := halfDeleted(t)
+	defer closeMachine(t, m)
 	want := hashOf(t, m)
 	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -88,6 +91,7 @@ func TestReclaim_GivesWay(t *testing.T) {
 
 func TestStoredBytes(t *testing.T) {
 	m := open(t, quiet(filepath.Join(memoryDir(t), "state.db")))
+	defer closeMachine(t, m)
 	must(t, m, put("g", "s", strings.Repeat("v", 1000)))
 	inMemory := m.StoredBytes("g", "s")
 	if err := m.flush(); err != nil {

@@ -30,6 +30,7 @@ const (
 	Stream          = "stream"
 	Fence           = "fence"
 	Restart         = "restart"
+	SameState       = "same-state"
 )
 
 // Mutant is one seeded bug.

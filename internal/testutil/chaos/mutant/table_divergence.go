@@ -20,7 +20,7 @@ var divergenceMutants = []Mutant{{
 			New:  `l.Index+1<<62 <= s.base {`,
 		},
 	},
-	Guarantee: "G3", Check: "same-state", Faults: "older-copy", Limit: 3 * time.Minute,
+	Guarantee: "G3", Check: SameState, Faults: "older-copy", Limit: 3 * time.Minute,
 	How:      "older-copy: until the next comparison, one node serves a write that the others never had.",
 	UnitTest: "./testcluster TestDivergence_AnOlderCopy",
 }}

@@ -299,7 +299,7 @@ func (t *Transport) fastPath() func(raft.RPC) {
 	if err != nil {
 		return nil, err
 	}
-	return appendResponseToProto(resp), nil`,
+	if resp.Success {`,
 				New: `	var resp *raft.AppendEntriesResponse
 	if fast := s.t.fastPath(); fast != nil && isHeartbeat(r) {
 		answer := make(chan raft.RPCResponse, 1)
@@ -311,7 +311,7 @@ func (t *Transport) fastPath() func(raft.RPC) {
 	if err != nil {
 		return nil, err
 	}
-	return appendResponseToProto(resp), nil`,
+	if resp.Success {`,
 			},
 		},
 		Guarantee: "G3",
