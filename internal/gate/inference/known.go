@@ -41,6 +41,20 @@ func (paths knownPaths) match(method, path string) bool {
 	return plain && slices.ContainsFunc(rules, func(r rule) bool { return r.match(method, segments) })
 }
 
+// beginsKnownPath reports whether all that a pattern spells out is the start of a known API's path.
+func beginsKnownPath(pattern []string) bool {
+	isWildcard := func(segment string) bool { return strings.HasPrefix(segment, "*") }
+	start := pattern
+	for len(start) > 0 && isWildcard(start[len(start)-1]) {
+		start = start[:len(start)-1]
+	}
+	begins := func(r rule) bool {
+		return len(r.segments) > len(start) && slices.Equal(r.segments[:len(start)], start)
+	}
+	return len(start) == 0 || slices.ContainsFunc(stateless[start[0]], begins) ||
+		slices.ContainsFunc(bound[start[0]], begins)
+}
+
 // literals is Rules.Literals for the known patterns.
 func (paths knownPaths) literals(method, path string) int {
 	first, _, _ := strings.Cut(strings.TrimPrefix(path, "/"), "/")

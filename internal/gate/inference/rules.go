@@ -65,6 +65,22 @@ func (rules Rules) MatchesByWildcard(method, path string) bool {
 	return slices.ContainsFunc(slices.Collect(rules.covering(method, path)), rule.hasWildcard)
 }
 
+// OpenAll reports whether a rule has every path for a method, as /** does.
+func (rules Rules) OpenAll(method string) bool {
+	return slices.ContainsFunc(rules, func(r rule) bool { return r.match(method, []string{""}) })
+}
+
+// MatchesAsOwn is Matches without the wildcards that also catch mistyped requests of the known APIs,
+// such as /** and /v1/*.
+func (rules Rules) MatchesAsOwn(method, path string) bool {
+	for r := range rules.covering(method, path) {
+		if !r.hasWildcard() || !beginsKnownPath(r.segments) {
+			return true
+		}
+	}
+	return false
+}
+
 // Specificity is 0 if no rule matches a request. Otherwise it grows with the literal segments of
 // the best rule that does, and among equals is higher if that rule has a method.
 func (rules Rules) Specificity(method, path string) int {

@@ -87,7 +87,10 @@ func (g *Gate) isOwnServer(route Route) bool {
 
 // takesOnlyListed reports whether a request is closed to a route's servers unless their group lists it.
 func (g *Gate) takesOnlyListed(route Route, method, path string) bool {
-	_, listsPaths := g.own.rules[route.Group]
+	rules, listsPaths := g.own.rules[route.Group]
+	if path == "/" && (rules.once.OpenAll(method) || rules.stateless.OpenAll(method)) {
+		return false // /** does not claim GET /, but it does open it
+	}
 	return listsPaths && route.Protect && g.isOwnServer(route) && !inference.Unmistakable(method, path)
 }
 
@@ -188,6 +191,16 @@ func (g *Gate) routeByPath(h *head) (Route, claim) {
 	}
 	route, _ := g.cfg.route(claimed.groups[0], h.host, h.path)
 	return route, claimed
+}
+
+// pathDecides reports whether a request goes to the one group that lists its path, whatever it names.
+// A wildcard that may have caught another model's mistyped request does not decide.
+func (g *Gate) pathDecides(h *head) bool {
+	if !h.claim.listed || len(h.claim.groups) != 1 || g.passesEverywhere(h) {
+		return false
+	}
+	rules, path := g.own.rules[h.claim.groups[0]], h.info.ServerPath
+	return !h.hasChoice() || rules.once.MatchesAsOwn(h.method, path) || rules.stateless.MatchesAsOwn(h.method, path)
 }
 
 // passesEverywhere reports whether the request's path may be open on other routes than those of the

@@ -3,6 +3,7 @@
 package proxy
 
 import (
+	"bytes"
 	"errors"
 	"mime"
 	"net/http"
@@ -51,8 +52,7 @@ func (c *content) parseNames(h *head, limited bool) (names, *protocol.Failure) {
 	if _, unknown := c.unknownBase(h); unknown {
 		return names{}, nil
 	}
-	hasOneOwner := h.claim.listed && len(h.claim.groups) == 1 && !c.passesEverywhere(h)
-	selects := len(h.routes) > 0 && !hasOneOwner
+	selects := len(h.routes) > 0 && !c.pathDecides(h)
 	if h.grpc {
 		return c.namesInMessage(h, selects && h.hasChoice(), limited), nil
 	}
@@ -91,10 +91,11 @@ func (c *content) parseNames(h *head, limited bool) (names, *protocol.Failure) {
 	}
 
 	found.others, failure = c.otherNames(h, found.model)
-	if c.fields != nil {
-		found.adapters = c.fields.TakeAdapters()
+	if failure != nil {
+		return names{}, failure
 	}
-	return found, failure
+	found.adapters = c.adapterNames(h)
+	return found, nil
 }
 
 // routed returns a name if one of the request's routes has it, and otherwise "".
@@ -253,6 +254,15 @@ func (c *content) otherNames(h *head, model string) ([]string, *protocol.Failure
 		return others, nil
 	}
 	c.tolerant = false
+
+	// A server that has its model in the path takes only adapters from the body.
+	if hintInPath(path) != "" {
+		if failure := c.readStart(); failure != nil {
+			return nil, failure
+		}
+		return others, c.checkReadable(h)
+	}
+
 	inBody, failure := c.readModel()
 	if failure != nil {
 		return nil, failure
@@ -260,42 +270,103 @@ func (c *content) otherNames(h *head, model string) ([]string, *protocol.Failure
 	if inBody != model {
 		others = append(others, inBody)
 	}
-
-	if err := reqinfo.CheckFormType(h.contentType); err != nil {
-		return nil, protocol.BadRequest(err)
+	if failure := c.checkReadable(h); failure != nil {
+		return nil, failure
 	}
-	if c.fields.Wide() && startsAsWideObject(call.Body.Kept) {
-		return nil, protocol.BadRequest(errors.New("the request body must be JSON in UTF-8"))
-	}
-	if !c.fields.IsObject() && strings.Contains(strings.ToLower(h.contentType), encodedForm) {
-		form, whole := call.Body.Whole(call.Length)
-		if !whole {
-			return nil, c.notBuffered(call.Body, "a URL-encoded form")
-		}
-		others = append(others, modelsInQuery(string(form))...)
+	if !c.fields.IsObject() {
+		others = append(others, modelsInQuery(c.urlEncodedBody(h))...)
 	}
 	return others, nil
+}
+
+// readStart reads a body that fits in memory, or else its start. The rest is checked as it passes.
+func (c *content) readStart() *protocol.Failure {
+	c.openBody()
+	c.fields.LimitOtherModels(func(string) bool { return true }) // a malformed form must fail the scan
+	if failure := c.readBody(func() bool { return c.call.Body.BytesRead < sniffBytes }); failure != nil {
+		return failure
+	}
+	return c.unreadable
+}
+
+// checkReadable refuses a body in which a server could find names that the gate does not.
+func (c *content) checkReadable(h *head) *protocol.Failure {
+	call := c.call
+	if err := reqinfo.CheckFormType(h.contentType); err != nil {
+		return protocol.BadRequest(err)
+	}
+	if c.fields.Wide() && startsAsWideObject(call.Body.Kept) {
+		return protocol.BadRequest(errors.New("the request body must be JSON in UTF-8"))
+	}
+	if _, whole := call.Body.Whole(call.Length); !whole && !c.fields.IsObject() && h.isURLEncoded() {
+		return c.notBuffered(call.Body, "a URL-encoded form")
+	}
+	return nil
+}
+
+// adapterNames returns names.adapters, after otherNames has read the body.
+func (c *content) adapterNames(h *head) []string {
+	if !inference.MayBeKnown(h.method, h.info.ServerPath) {
+		return nil
+	}
+	adapters := adaptersInQuery(c.r.URL.RawQuery)
+	if !h.mayNameInBody() {
+		return adapters
+	}
+	return slices.Concat(adapters, c.fields.TakeAdapters(), adaptersInQuery(c.urlEncodedBody(h)))
+}
+
+// isURLEncoded reports whether a server may read the body as a URL-encoded form.
+func (h *head) isURLEncoded() bool {
+	return strings.Contains(strings.ToLower(h.contentType), encodedForm)
+}
+
+// urlEncodedBody returns such a body if it is in memory, and otherwise "".
+func (c *content) urlEncodedBody(h *head) string {
+	if !h.isURLEncoded() {
+		return ""
+	}
+	form, _ := c.call.Body.Whole(c.call.Length)
+	return string(form)
 }
 
 // mayNameInBody reports whether some server may take the request for a known API that has names in its
 // body.
 func (h *head) mayNameInBody() bool {
 	path := h.info.ServerPath
-	return h.hasBody && !h.webSocket && inference.MayBeKnown(h.method, path) && hintInPath(path) == "" &&
-		!hasNoModelField(path)
+	return h.hasBody && !h.webSocket && inference.MayBeKnown(h.method, path) && !hasNoModelField(path)
 }
 
 // modelsInQuery returns each model that a server could find in a query or a URL-encoded form.
 func modelsInQuery(encoded string) []string {
-	values, _ := url.ParseQuery(strings.ReplaceAll(encoded, ";", "&")) // some servers split there
-	return values["model"]
+	return valuesIn(encoded, func(field string) bool { return field == "model" })
+}
+
+// adaptersInQuery is modelsInQuery for adapters.
+func adaptersInQuery(encoded string) []string { return valuesIn(encoded, reqinfo.IsAdapterField) }
+
+// valuesIn returns the values of some fields. url.ParseQuery would return none if there are very many.
+func valuesIn(encoded string, wanted func(field string) bool) (values []string) {
+	isSeparator := func(r rune) bool { return r == '&' || r == ';' } // some servers split at both
+	for pair := range strings.FieldsFuncSeq(encoded, isSeparator) {
+		field, value, _ := strings.Cut(pair, "=")
+		if field, _ = url.QueryUnescape(field); !wanted(field) {
+			continue
+		}
+		if value, err := url.QueryUnescape(value); err == nil {
+			values = append(values, value)
+		}
+	}
+	return values
 }
 
 // startsAsWideObject reports whether a body may be a JSON object in UTF-16 or UTF-32, which Python
 // servers read under any Content-Type.
 func startsAsWideObject(body []byte) bool {
-	for _, b := range body {
-		if strings.IndexByte("\x00\xfe\xff \t\r\n", b) < 0 {
+	const character = 4 // the most bytes of one, or of a byte order mark
+	for i, b := range body {
+		isBinary := (i >= character && b >= 0xfe) || bytes.HasPrefix(body[i:], make([]byte, character))
+		if isBinary || strings.IndexByte("\x00\xfe\xff \t\r\n", b) < 0 {
 			return b == '{'
 		}
 	}

@@ -42,7 +42,13 @@ func TestProtectInference_GoesByTheKindOfServer(t *testing.T) {
 				if got := <-status; got != want {
 					t.Errorf("%s, known at first %v: got %d, want %d", kind, knownAtFirst, got, want)
 				}
-				if res, _ := gatetest.Ask(t, witness, http.MethodPost, "/api/embed", "{}"); res.StatusCode != http.StatusOK {
+				if res, _ := gatetest.Ask(
+					t,
+					witness,
+					http.MethodPost,
+					"/api/embed",
+					"{}",
+				); res.StatusCode != http.StatusOK {
 					t.Errorf("%s: inference got %s", kind, res.Status)
 				}
 			})

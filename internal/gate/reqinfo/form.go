@@ -33,6 +33,8 @@ type formScanner struct {
 	model string
 	// mayFollow reports whether a later field may name that other model. If it is nil, none may.
 	mayFollow func(model string) bool
+	// onAdapter gets the value of each of AdapterFields. It may be nil.
+	onAdapter func(name string) error
 	// models counts the model fields.
 	models int
 	// modelPart is the latest one, from its boundary up to the next one.
@@ -65,6 +67,8 @@ type formScanner struct {
 	searched int
 	// inModel is set in the content of a model field.
 	inModel bool
+	// inAdapter is set in the content of a field for onAdapter.
+	inAdapter bool
 	// valueStart is where that content starts.
 	valueStart int64
 	// value is that content so far, cut at jsonscan.MaxToken.
@@ -136,6 +140,9 @@ func (s *formScanner) scanContent() bool {
 	if s.inModel {
 		s.endModel(nextPart)
 	}
+	if s.inAdapter {
+		s.endAdapter()
+	}
 	s.consume(len(s.delimiter))
 	s.partStart = nextPart
 	s.inHeader = true
@@ -178,6 +185,16 @@ func (s *formScanner) endModel(nextPart int64) {
 	s.inModel = false
 }
 
+// endAdapter reports the adapter field that ends at the current offset.
+func (s *formScanner) endAdapter() {
+	s.inAdapter = false
+	if len(s.value) == jsonscan.MaxToken {
+		s.fail(&Error{jsonscan.ErrLongValue.Error()})
+	} else if err := s.onAdapter(string(s.value)); err != nil {
+		s.fail(&Error{err.Error()})
+	}
+}
+
 // scanHeader reads the rest of a boundary's line, and the headers that follow it.
 func (s *formScanner) scanHeader() bool {
 	end := headerEnd(s.pending[:min(len(s.pending), maxPartHeader)], s.searched)
@@ -202,11 +219,13 @@ func (s *formScanner) scanHeader() bool {
 
 	// Leave the last line break pending: in a part without content, it belongs to the delimiter.
 	isModel := isModelField(header)
+	isAdapter := s.onAdapter != nil && isField(header, IsAdapterField)
 	s.valueStart = s.offset + int64(end)
 	s.consume(end - len(s.newline))
 	copy(s.pending, s.newline) // headers may end in a bare LF even if the boundaries do not
 	s.inHeader = false
 	s.inModel = isModel
+	s.inAdapter = isAdapter
 	s.value = s.value[:0]
 	return true
 }
@@ -226,21 +245,26 @@ func headerEnd(text []byte, from int) int {
 }
 
 // isModelField reports whether a server may take a part with these headers for the field "model".
+func isModelField(header []byte) bool { return isField(header, isModelName) }
+
+func isModelName(field string) bool { return field == "model" }
+
+// isField reports whether a server may take a part with these headers for a wanted field.
 // Starlette accepts any disposition, such as attachment, and the last of several headers or names.
-func isModelField(header []byte) bool {
+func isField(header []byte, wanted func(field string) bool) bool {
 	unfolded := strings.NewReplacer("\n ", " ", "\n\t", " ", "\r", "").Replace(string(header))
 	for line := range strings.Lines(unfolded) {
 		name, value, _ := strings.Cut(line, ":")
-		if strings.EqualFold(strings.TrimSpace(name), "Content-Disposition") && dispositionNamesModel(value) {
+		if strings.EqualFold(strings.TrimSpace(name), "Content-Disposition") && dispositionNames(value, wanted) {
 			return true
 		}
 	}
 	return false
 }
 
-func dispositionNamesModel(value string) bool {
+func dispositionNames(value string, wanted func(field string) bool) bool {
 	_, params, err := mime.ParseMediaType(value)
-	if params["name"] == "model" {
+	if wanted(params["name"]) {
 		return true
 	}
 	if err == nil && !strings.Contains(strings.ToLower(value), "name*") {
@@ -250,16 +274,16 @@ func dispositionNamesModel(value string) bool {
 	// Python also reads a malformed value, and may ignore name*, which Go prefers.
 	for param := range strings.SplitSeq(value, ";") {
 		key, text, _ := strings.Cut(param, "=")
-		if strings.EqualFold(strings.TrimSpace(key), "name") && strings.Trim(text, "\" \t\n") == "model" {
+		if strings.EqualFold(strings.TrimSpace(key), "name") && wanted(strings.Trim(text, "\" \t\n")) {
 			return true
 		}
 	}
 	return false
 }
 
-// consume drops n pending bytes, and keeps those that belong to a model's name.
+// consume drops n pending bytes, and keeps those that belong to a name.
 func (s *formScanner) consume(n int) {
-	if s.inModel {
+	if s.inModel || s.inAdapter {
 		beforeValue := min(max(s.valueStart-s.offset, 0), int64(n))
 		content := s.pending[beforeValue:n]
 		s.value = append(s.value, content[:min(len(content), jsonscan.MaxToken-len(s.value))]...)

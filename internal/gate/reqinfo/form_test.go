@@ -57,7 +57,7 @@ func modelsOf(body string) (models []string, valid bool) {
 		switch {
 		case field.FormName() == "model":
 			models = append(models, string(value))
-		case slices.ContainsFunc(dispositions, dispositionNamesModel):
+		case slices.ContainsFunc(dispositions, func(d string) bool { return dispositionNames(d, isModelName) }):
 			return models, false
 		}
 	}
