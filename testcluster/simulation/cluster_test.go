@@ -180,7 +180,7 @@ func (n *node) startGate() {
 			Members:    c.members,
 			Quorum:     func() bool { return !get(c, &c.noQuorum) },
 			Inference:  func(string) bool { return true },
-			Kind:       func(string) string { return c.engine.kind.preset() },
+			Kind:       func(string) string { return c.engine.kind.atGates() },
 			Model:      func(_, name string) string { return get(c, &c.find(name).model) },
 		},
 	}
@@ -188,7 +188,7 @@ func (n *node) startGate() {
 		in := serverside.Instance{
 			Group:            group,
 			Address:          c.engines[n.server].address.String(),
-			Kind:             c.engine.kind.preset(),
+			Kind:             c.engine.kind.atGates(),
 			SurvivesDemotion: true,
 			Status:           n.instanceStatus,
 			Ready:            func() bool { return n.isReady() && n.inPool() },

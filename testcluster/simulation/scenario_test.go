@@ -71,6 +71,15 @@ func (k serverKind) preset() string {
 	}
 }
 
+// atGates returns the kind that gates take the servers for. They warm only a known engine, and a
+// chatServer renders prompts as Ollama does.
+func (k serverKind) atGates() string {
+	if k == chatServer {
+		return "ollama"
+	}
+	return k.preset()
+}
+
 type engineSpec struct {
 	kind serverKind
 	// ranks is the number of data-parallel engines in each server. 0 means one.

@@ -155,6 +155,7 @@ func startRelay(t *testing.T, kind string, server post, mode resume.Mode) *relay
 		Instances: []serverside.Instance{{
 			Group:   "g",
 			Address: front.Listener.Addr().String(),
+			Kind:    kind,
 			Lease:   func() (uint64, bool) { return 1, true },
 			Holds:   func(uint64) bool { return true },
 			Ready:   func() bool { return true },
