@@ -25,6 +25,10 @@ const maxName = 200
 // engineCommand matches the command of a server that reports the path of its weights.
 var engineCommand = regexp.MustCompile(`(?i)vllm|sglang|llama`)
 
+// incidental matches a word of a command that selects no weights: a flag's name, a port, an address
+// or a list of GPUs.
+var incidental = regexp.MustCompile(`^(-[\w-]+=?)?[\d.,:]*$`)
+
 var errReplaced = errors.New("the files have changed since the server started")
 
 // identify updates the record. mayBeNew is set if the server may have restarted since the last call.
@@ -89,7 +93,7 @@ func ofStore(models []preset.Description) (id identity.Identity) {
 func (w *Watcher) ofLoaded(ctx context.Context, server process, loaded preset.Description) identity.Identity {
 	source, files := server.findFiles(loaded.Source)
 	model := identity.Model{
-		Name:     input.Clean(weights.Name(source, server.Command), maxName),
+		Name:     input.Clean(w.nameOf(server, source), maxName),
 		Reported: hash(loaded.Facts),
 	}
 	if len(files) > 0 {
@@ -103,6 +107,27 @@ func (w *Watcher) ofLoaded(ctx context.Context, server process, loaded preset.De
 		return nil
 	}
 	return identity.Identity{model}
+}
+
+// nameOf returns what the operator has called a server's weights. If the node's command leaves that
+// to a script or a file, the command is the name: only hosts whose commands differ do so on purpose.
+func (w *Watcher) nameOf(server process, source string) string {
+	var command []string
+	if w.cfg.Launcher != nil {
+		_, command = w.cfg.Launcher.Launched()
+	}
+	written := strings.Join(slices.Concat(command, server.Environ), " ")
+	if len(command) == 0 || strings.Contains(written, weights.Name(source, nil)) {
+		return weights.Name(source, server.Command)
+	}
+
+	var words []string
+	for _, word := range command {
+		if !incidental.MatchString(word) {
+			words = append(words, path.Base(word))
+		}
+	}
+	return strings.Join(words, " ")
 }
 
 // findFiles returns the source of a server's model, and its files if they can be found. reported is the

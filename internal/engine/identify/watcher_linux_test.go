@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -186,6 +187,30 @@ type launched struct {
 }
 
 func (l launched) Launched() (int, []string) { return l.pid, l.command }
+
+func TestWatcher_OnlyTheNodesCommandShowsAPurpose(t *testing.T) {
+	h := newHost(t)
+	h.write("v1.gguf", 1)
+	h.write("v2.gguf", 2)
+	identify := func(file, command string) identity.Model {
+		h.start(file)
+		h.cfg.Launcher = launched{h.server.Process.Pid, strings.Fields(command)}
+		return h.identify()
+	}
+	for _, tc := range []struct {
+		first, second string
+		byAccident    bool
+	}{
+		{"/opt/run.sh --port 8001", "/srv/run.sh --port=8002 0,1", true},
+		{"run.sh small", "run.sh large", false},
+		{"run.sh -m v1.gguf", "run.sh -m v2.gguf", false},
+	} {
+		first, second := identify("v1.gguf", tc.first), identify("v2.gguf", tc.second)
+		if first.Differs(second) != tc.byAccident {
+			t.Errorf("%q has %+v, and %q has %+v", tc.first, first, tc.second, second)
+		}
+	}
+}
 
 func TestWatcher_FindsAContainersFiles(t *testing.T) {
 	h := newHost(t)

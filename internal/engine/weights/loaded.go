@@ -18,7 +18,10 @@ var (
 	// additionFlags name files that change what the model computes.
 	additionFlags = []string{"--lora", "--mmproj"}
 	// weightExtensions are those of the single files that are taken for weights.
-	weightExtensions = []string{".safetensors", ".bin", ".pt", ".pth", ".ckpt", ".onnx"}
+	weightExtensions = []string{
+		".safetensors", ".bin", ".pt", ".pth", ".ckpt", ".onnx", ".pkl", ".pickle", ".joblib", ".h5", ".keras",
+		".pb", ".tflite", ".npz", ".engine", ".plan",
+	}
 	// checkpoints are the files of a Hugging Face directory, in the order in which servers prefer them.
 	checkpoints = []string{
 		"model.safetensors.index.json", "model.safetensors", "pytorch_model.bin.index.json", "pytorch_model.bin",
