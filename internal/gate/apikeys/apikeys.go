@@ -13,6 +13,7 @@ import (
 	"io/fs"
 	"os"
 	"slices"
+	"strings"
 	"sync/atomic"
 )
 
@@ -93,14 +94,15 @@ func (f *File) Reload() {
 	f.problem.Store(&problem)
 }
 
-// keepOnlyKeysIn drops the keys that an invalid file has nowhere, or only in comments.
+// keepOnlyKeysIn drops each key that an invalid file no longer has on a line that begins with its name.
 func (f *File) keepOnlyKeysIn(content []byte) {
 	before := *f.names.Load()
 	kept := names{}
 	for _, text := range splitLines(content) {
 		for _, word := range wordsOf(text) {
 			for _, digest := range []digest{sha256.Sum256([]byte(word)), parseDigest(word)} {
-				if name, known := before[digest]; known {
+				name, known := before[digest]
+				if known && strings.HasPrefix(strings.TrimLeft(text, " \t\"'"), name) {
 					kept[digest] = name
 				}
 			}
@@ -154,6 +156,11 @@ func (f *File) apply(content []byte) error {
 		if len(l.key) < minKeyLength {
 			short = append(short, l.number)
 		}
+	}
+	// Beside real keys, a short one is rather a remark, such as "ci: revoked".
+	if len(short) > 0 && len(short) < len(lines)-len(notes) {
+		return fmt.Errorf("%s, line %d: a key of fewer than %d characters can be guessed: "+
+			"use one from 'openssl rand -hex 24', or put # before a remark", f.path, short[0], minKeyLength)
 	}
 	warnings := slices.Concat(
 		f.warning(notes,

@@ -61,8 +61,13 @@ func TestOpen_NotesAndShortKeys(t *testing.T) {
 		}
 	}
 	for _, content := range []string{
-		"ci: secret", "ci secret", "CI secret", "api: secret", "web: " + key + "\nci secret", "ci=secret\nweb: " + key,
+		"web: " + key + "\nci: revoked", "web: " + key + "\noops here", "ci=secret\nweb: " + key,
 	} {
+		if _, err := Open(write(t, path, content)); err == nil || !strings.Contains(err.Error(), "can be guessed") {
+			t.Errorf("%q: %v", content, err)
+		}
+	}
+	for _, content := range []string{"ci: secret", "ci secret", "CI secret", "api: secret"} {
 		f, err := Open(write(t, path, content))
 		if err != nil {
 			t.Fatalf("%q: %v", content, err)
@@ -161,7 +166,10 @@ func TestReload_ARemovedKeyStopsDespiteAMistake(t *testing.T) {
 	for _, edit := range []string{
 		"web: kept==\nnew team: new",
 		"web=kept==\n# ci: gone\nnew team: new",
-		"my web: 'kept==' # was gone",
+		"web app: 'kept==' # was gone",
+		"web: kept==\n// ci: gone",
+		"web: kept==\nremoved on Monday: gone",
+		"web: sha256:" + Hash("kept==") + "\n-ci: gone",
 		"web: kept== rate=fast\nteam: new",
 		"web: kept==\nother: kept==",
 		"web: sha256 " + Hash("kept==") + "\nbad",

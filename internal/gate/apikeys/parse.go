@@ -20,7 +20,7 @@ var entry = regexp.MustCompile(
 
 // hashedKey matches a key that is given by its digest. That has two words, so that an older release
 // refuses the line, and does not take the digest for a key.
-var hashedKey = regexp.MustCompile(`^([^#\s]+\s+)sha256 ([0-9a-f]{64})\b`)
+var hashedKey = regexp.MustCompile(`^([^#\s]+\s+)sha256[ :]([0-9a-f]{64})\b`)
 
 // digest is the SHA-256 of a key.
 type digest = [sha256.Size]byte
