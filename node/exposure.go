@@ -3,14 +3,10 @@
 package node
 
 import (
-	"bufio"
 	"context"
-	"fmt"
 	"net"
-	"os"
 	"slices"
 	"strconv"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -78,37 +74,10 @@ func (c Config) findExposed() (lines []string) {
 		for _, address := range slices.Compact([]string{in.Address, in.GRPCAddress}) {
 			host, text, _ := net.SplitHostPort(address) // an empty host is not loopback
 			port, err := strconv.Atoi(text)
-			if err == nil && input.Loopback(host) && (listensOnAll("tcp", port) || listensOnAll("tcp6", port)) {
+			if err == nil && input.Loopback(host) && sockets.ListensOnAll(port) {
 				lines = append(lines, problem.ExposureWarning(c.NodeID, port))
 			}
 		}
 	}
 	return lines
-}
-
-// listensOnAll reports whether one of the kernel's socket tables has a listener on the wildcard
-// address.
-func listensOnAll(table string, port int) bool {
-	if sockets.Substituted() {
-		return false // the kernel's ports are not those of the in-memory network
-	}
-	file, err := os.Open("/proc/net/" + table)
-	if err != nil {
-		return false // it is not Linux, or has no IPv6
-	}
-	defer func() { _ = file.Close() }()
-	const listening = "0A"
-	rows := bufio.NewScanner(file)
-	rows.Scan()
-	for rows.Scan() { // the first row is the header
-		// Listeners come first, and a busy host has very many other rows.
-		fields := strings.Fields(rows.Text())
-		if len(fields) < 4 || fields[3] != listening {
-			break
-		}
-		if strings.TrimLeft(fields[1], "0") == fmt.Sprintf(":%04X", port) {
-			return true
-		}
-	}
-	return false
 }

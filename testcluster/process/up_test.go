@@ -14,6 +14,28 @@ import (
 	"github.com/hastate/hastate/internal/base/proc"
 )
 
+func TestUp_RefusesAnOpenPort(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	script := filepath.Join(dir, "run.sh")
+	files := map[string]string{
+		script: "exec " + enginePath + " -models chat -http :$1 -control localhost:0",
+		filepath.Join(dir, "fleet.yaml"): fmt.Sprintf(
+			"hosts: [%s]\nmodels: {chat: {preset: vllm, verbatim: true, command: 'sh %s {port}'}}",
+			newAddresses()[0], script),
+	}
+	for path, text := range files {
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	env := []string{"XDG_CONFIG_HOME=" + t.TempDir()}
+	r := runProgram(t, env, hactlPath, "up", "--dir", dir, "--listen", addresses(t, 1)[0])
+	if r.code != 1 || !strings.Contains(r.stderr, `add "allow_exposed: true"`) || strings.Contains(r.stdout, "Ready") {
+		t.Errorf("%v", r)
+	}
+}
+
 func TestUp_KeepsItsData(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -25,7 +25,7 @@ type node struct {
 	Advertise string `yaml:"advertise"`
 	HTTP      string `yaml:"http_listen"`
 	Replica   bool   `yaml:"replica"`
-	Instances []struct{ Group string }
+	Instances []struct{ Group, Target, Address string }
 	config    string
 }
 

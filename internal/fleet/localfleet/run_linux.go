@@ -118,7 +118,10 @@ func (f *fleet) settle(ctx context.Context, nodes []node) error {
 	if err := f.followModels(ctx, nodes); err != nil && ctx.Err() == nil {
 		f.printf("warning: %v; the next run tries again", err)
 	}
-	return awaitReady(ctx, nodes, "/readyz?instances=true")
+	if err := awaitReady(ctx, nodes, "/readyz?instances=true"); err != nil {
+		return err
+	}
+	return f.checkPorts(nodes)
 }
 
 func (f *fleet) printf(format string, args ...any) {

@@ -40,7 +40,11 @@ func (s store) path(names ...string) string {
 func describeMembers(nodes []node) string {
 	var lines []string
 	for _, n := range nodes {
-		lines = append(lines, fmt.Sprintf("%s %s replica=%v groups=%v\n", n.ID, n.address(), n.Replica, n.Instances))
+		var groups []string
+		for _, instance := range n.Instances {
+			groups = append(groups, instance.Group)
+		}
+		lines = append(lines, fmt.Sprintf("%s %s replica=%v groups=%q\n", n.ID, n.address(), n.Replica, groups))
 	}
 	slices.Sort(lines)
 	return strings.Join(lines, "")

@@ -21,7 +21,7 @@ const AllowExposedAdvice = `add "allow_exposed: true" to the model if a firewall
 // hostArgument matches a flag or a variable that sets a server's listen address, even inside a
 // shell command. Its first group is the name with its separator, and its second the address.
 var hostArgument = regexp.MustCompile(`(?:^|\s)` +
-	`((?:--host|--hostname|--http-address|--grpc-address)[= ]|(?:OLLAMA|LLAMA_ARG|MLSERVER)_HOST=)` +
+	`((?:--host|--hostname|--http-address|--grpc-address)[= ]|(?:OLLAMA|LLAMA_ARG|MLSERVER|UVICORN)_HOST=)` +
 	`["']?(?:https?://)?([^\s"']*)`)
 
 // wildcardAddress matches a port on all interfaces, as in gunicorn's --bind 0.0.0.0:8000. Its first

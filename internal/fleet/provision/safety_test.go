@@ -42,6 +42,7 @@ func TestExposure_IsRefusedUnlessAllowed(t *testing.T) {
 		`preset: vllm, command: docker run -P i`:                              "--publish-all",
 		`paths: /a, command: "uvicorn app:app --host 0.0.0.0 --port {port}"`:  `"--host 0.0.0.0"`,
 		`paths: /a, command: "gunicorn -b 0.0.0.0:{port} app:app"`:            `"0.0.0.0:7302"`,
+		`paths: /a, command: "app {port}", env: {UVICORN_HOST: 0.0.0.0}`:      "UVICORN_HOST=0.0.0.0",
 		`paths: /a, command: "app -listen :{port}"`:                           `":7302"`,
 	} {
 		expect(t, refusal(t, memdir.New(t), fleetWith(model)), "line 2: ", want, `add "allow_exposed: true"`)
