@@ -55,7 +55,7 @@ func (s *Services) status(ctx context.Context, req *pb.StatusRequest, checkRoute
 		UptimeMs:     uint64(time.Since(s.started).Milliseconds()),
 		Profile:      s.cfg.Profile.Name,
 		Drains:       there.drains,
-		Quorum:       s.quorumOf(there.members),
+		Quorum:       s.quorumOf(there.members, there.problems...),
 	}
 	res.FeatureLevels = s.cfg.Membership.FeatureLevels()
 	res.Warnings = append(res.Warnings, s.cfg.Membership.LevelWarnings()...)

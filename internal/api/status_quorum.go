@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/hastate/hastate/internal/cluster/member"
+	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -29,25 +30,30 @@ func votersByHost(members []*pb.Member) map[string][]*pb.Member {
 	return voters
 }
 
-// quorumOf counts the voters, and how many more of their hosts may fail.
-func (s *Services) quorumOf(members []*pb.Member) *pb.Quorum {
+// quorumOf counts the voters, and how many more of their hosts may fail. A voter whose disk is
+// full is reachable, but cannot stand in for another.
+func (s *Services) quorumOf(members []*pb.Member, problems ...problem.Problem) *pb.Quorum {
 	q := &pb.Quorum{}
 	var votesOfHosts []uint32
+	var left uint32
 	for _, voters := range votersByHost(members) {
 		var votes uint32
 		for _, m := range voters {
 			q.Voters++
 			if self := m.GetNodeId() == s.cfg.NodeID; self && !s.cfg.Suspended() || !self && m.GetReachable() {
-				votes++
+				q.Reachable++
+				isFull := func(p problem.Problem) bool { return p.Code == problem.DiskFull && p.Node == m.GetNodeId() }
+				if !slices.ContainsFunc(problems, isFull) {
+					votes++
+				}
 			}
 		}
-		q.Reachable += votes
+		left += votes
 		votesOfHosts = append(votesOfHosts, votes)
 	}
 
 	// In the worst case, the hosts with the most votes fail first.
 	slices.Sort(votesOfHosts)
-	left := q.GetReachable()
 	for _, votes := range slices.Backward(votesOfHosts) {
 		left -= votes
 		if left <= q.GetVoters()/2 {

@@ -7,8 +7,9 @@
 // no write rate can outrun it. Leases never wait and are never refused.
 //
 // The voter with the least room decides, because a voter that data has filled is a lost vote.
-// Replicas do not count. Neither does a minority of voters whose disks another program has filled:
-// the cluster outlives them like any failed host.
+// One that is down counts by its last measurement, so that it can return. Replicas do not count.
+// Neither does a minority of voters whose disks another program has filled: the cluster outlives
+// them like any failed host.
 package diskguard
 
 import (
@@ -33,8 +34,6 @@ import (
 const (
 	// measureTimeout bounds one round of measurements.
 	measureTimeout = 500 * time.Millisecond
-	// keepFor is how long a measurement counts after its voter has stopped responding.
-	keepFor = 3 * datadir.SpaceInterval
 	// minPause is the least time between two rounds.
 	minPause = 50 * time.Millisecond
 	// minBudget lets deletes through on the fullest disk.
@@ -43,6 +42,8 @@ const (
 
 // Config is what a Guard works on.
 type Config struct {
+	// Self is the ID of this node.
+	Self string
 	// Voters returns the IDs of all voters, including this node.
 	Voters func() []string
 	// Measure asks a voter for its disk space. It fails for a version that does not report it.
@@ -65,7 +66,8 @@ type Guard struct {
 type Voter struct {
 	ID string
 	datadir.Space
-	measured time.Time
+	// Silent means that the voter did not respond in the last round. Space is then an estimate.
+	Silent bool
 }
 
 // verdict is the result of one round.
@@ -75,6 +77,8 @@ type verdict struct {
 	// tightest is the one with the least room, and level is its level.
 	tightest Voter
 	level    datadir.Level
+	// crowded means that a voter would be low on space with this node's state file.
+	crowded bool
 	// renewAt is the value of Guard.spent at which the next round starts.
 	renewAt int64
 	// waitAt is the value from which commands wait for that round.
@@ -93,7 +97,7 @@ func (g *Guard) Run(ctx context.Context) error {
 		spent := g.spent.Load() // the measurements may miss whatever is admitted from now on
 		voters := g.cfg.Voters()
 		g.measure(ctx, voters, known)
-		g.publish(decide(known, len(voters), spent))
+		g.publish(decide(known, g.cfg.Self, len(voters), spent))
 
 		if retry.Sleep(ctx, minPause) != nil {
 			return nil
@@ -106,10 +110,16 @@ func (g *Guard) Run(ctx context.Context) error {
 	}
 }
 
-// measure updates known from the voters that respond, and removes what no longer counts.
+// measure updates known from the voters that respond, and removes former voters.
 func (g *Guard) measure(ctx context.Context, voters []string, known map[string]Voter) {
 	ctx, cancel := context.WithTimeout(ctx, measureTimeout)
 	defer cancel()
+	maps.DeleteFunc(known, func(id string, _ Voter) bool { return !slices.Contains(voters, id) })
+	for id, voter := range known {
+		voter.Silent = true
+		known[id] = voter
+	}
+
 	var mu sync.Mutex
 	var calls sync.WaitGroup
 	for _, id := range voters {
@@ -117,19 +127,30 @@ func (g *Guard) measure(ctx context.Context, voters []string, known map[string]V
 			if space, err := g.cfg.Measure(ctx, id); err == nil {
 				mu.Lock()
 				defer mu.Unlock()
-				known[id] = Voter{ID: id, Space: space, measured: time.Now()}
+				known[id] = Voter{ID: id, Space: space}
 			}
 		})
 	}
 	calls.Wait()
-	maps.DeleteFunc(known, func(id string, voter Voter) bool {
-		return !slices.Contains(voters, id) || time.Since(voter.measured) > keepFor
-	})
 }
 
 // decide finds the voter that limits the store. voters is their number, measured or not.
-func decide(known map[string]Voter, voters int, spent int64) *verdict {
-	all := slices.SortedFunc(maps.Values(known), byRoom)
+func decide(known map[string]Voter, self string, voters int, spent int64) *verdict {
+	all := slices.Collect(maps.Values(known))
+	crowded := false
+	for i, voter := range all {
+		own, isMeasured := known[self]
+		if !isMeasured || voter.Level() == datadir.Exhausted {
+			continue
+		}
+		caughtUp := voter.WithState(own.State)
+		crowded = crowded || caughtUp.Level() != datadir.Ample
+		if voter.Silent {
+			all[i].Space = caughtUp
+		}
+	}
+	slices.SortFunc(all, byRoom)
+
 	working := slices.DeleteFunc(slices.Clone(all), func(v Voter) bool { return v.Level() == datadir.Exhausted })
 	exhausted := len(all) - len(working)
 	if voters-exhausted > voters/2 {
@@ -148,6 +169,7 @@ func decide(known map[string]Voter, voters int, spent int64) *verdict {
 		voters:   all,
 		tightest: all[0],
 		level:    all[0].Level(),
+		crowded:  crowded,
 		renewAt:  spent + budget/2,
 		waitAt:   spent + budget,
 	}
@@ -211,6 +233,12 @@ func (g *Guard) Refusing() (Voter, bool) {
 		return Voter{}, false
 	}
 	return verdict.tightest, true
+}
+
+// Crowded reports whether this node leads, and a voter would be low on space with its state file.
+func (g *Guard) Crowded() bool {
+	verdict := g.verdict.Load()
+	return verdict != nil && verdict.crowded
 }
 
 // CheckRestore fails if a voter has no room to receive a state of that size.

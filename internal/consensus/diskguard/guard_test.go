@@ -66,6 +66,7 @@ func register(version string) *pb.Command {
 func start(t *testing.T, disks map[string]datadir.Space) *Guard {
 	t.Helper()
 	g := New(Config{
+		Self:   "a",
 		Voters: func() []string { return []string{"a", "b", "c"} },
 		Measure: func(ctx context.Context, id string) (datadir.Space, error) {
 			if space, responds := disks[id]; responds {

@@ -69,6 +69,9 @@ type Dir struct {
 	log     *slog.Logger
 	lock    *dirLock
 	missing atomic.Bool
+
+	// refused is the last snapshot that the disk had no room for, or nil.
+	refused atomic.Pointer[refusedSnapshot]
 }
 
 // Open creates or locks the directory, opens its files and checks that they are consistent.
@@ -114,7 +117,7 @@ func (d *Dir) open() (err error) {
 	}
 	d.Snapshots, err = snapshot.Open(snapshot.Options{
 		Dir: d.File("snapshots"), Source: snapshot.SourceFunc(d.beginStream), Logger: d.log, Version: d.cfg.Version,
-		Room: d.Room, CheckState: fsm.CheckFormat, OnReceived: d.Log.ForgetDivergent,
+		Room: d.roomForSnapshot, CheckState: fsm.CheckFormat, OnReceived: d.Log.ForgetDivergent,
 		OnInstalled: func(index, term, stateIndex uint64) {
 			d.Log.SnapshotInstalled(stateIndex)
 			d.Log.Base(index, term)

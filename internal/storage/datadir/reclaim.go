@@ -22,14 +22,17 @@ const (
 
 // Reclaim gives back the space of deleted and overwritten sessions while the disk is low on space,
 // until ctx ends or a rewrite fails. With ample space, the state file keeps it for new sessions.
-func (d *Dir) Reclaim(ctx context.Context) error {
+//
+// A snapshot is as large as the file. So it is also rewritten if helpsPeer says that another node
+// needs it to shrink from one size to the other.
+func (d *Dir) Reclaim(ctx context.Context, helpsPeer func(ctx context.Context, from, to int64) bool) error {
 	// overhead is what the file has beside sessions, and a rewrite does not remove.
 	var overhead int64
 	var rest time.Duration
 	for retry.Sleep(ctx, rest+clock.InAligned(SpaceInterval)) == nil {
 		rest = 0
 		space, found := d.Space.Latest()
-		if !found || space.Level() == Ample {
+		if !found {
 			continue
 		}
 		before, err := d.State.Usage()
@@ -41,6 +44,9 @@ func (d *Dir) Reclaim(ctx context.Context) error {
 		isWorthIt := gain >= max(before.File/reclaimShare, minReclaimBytes)
 		copyFits := before.Sessions+overhead <= space.maxCopy()
 		if !isWorthIt || !copyFits {
+			continue
+		}
+		if space.Level() == Ample && !helpsPeer(ctx, before.File, before.File-gain) {
 			continue
 		}
 

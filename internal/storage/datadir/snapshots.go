@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/fsm"
 	"github.com/hastate/hastate/snapshot"
 )
@@ -47,6 +48,34 @@ func (d *Dir) stateBytes() int64 {
 		return 0
 	}
 	return info.Size()
+}
+
+// refusedSnapshot is the space that a snapshot needed, and the index that the state had then.
+type refusedSnapshot struct {
+	bytes   int64
+	applied uint64
+}
+
+// roomForSnapshot is Room, and remembers a refusal.
+func (d *Dir) roomForSnapshot(bytes int64) error {
+	err := d.Room(bytes)
+	if !errors.Is(err, hastate.ErrPrecondition) {
+		d.refused.Store(nil)
+		return err
+	}
+	applied, _ := d.State.Applied()
+	d.refused.Store(&refusedSnapshot{bytes: bytes, applied: applied})
+	return err
+}
+
+// NeededToCatchUp returns the free space that a snapshot needs, if this node is stuck without it.
+func (d *Dir) NeededToCatchUp() (bytes int64, isStuck bool) {
+	refused := d.refused.Load()
+	if refused == nil {
+		return 0, false
+	}
+	applied, _ := d.State.Applied()
+	return refused.bytes, applied == refused.applied
 }
 
 // finishRestore completes the restore of a received snapshot that a crash

@@ -46,6 +46,16 @@ func (s Space) Reserve() int64 { return s.Margin + 2*s.State }
 // own, and two of the reserve.
 func (s Space) MaxState() int64 { return max(0, s.Available()+s.State-s.Margin) / 3 }
 
+// WithState estimates the same disk with a state of another size.
+func (s Space) WithState(size int64) Space {
+	s.Free = max(0, s.Free+s.State-size)
+	s.State = size
+	return s
+}
+
+// CanReceive reports whether there is room for a snapshot of that size, and for the state made of it.
+func (s Space) CanReceive(size int64) bool { return s.Free >= 2*size }
+
 // Level classifies the measurement.
 func (s Space) Level() Level {
 	available := s.Available()
