@@ -16,7 +16,6 @@ import (
 	"syscall"
 
 	"github.com/hastate/hastate/internal/base/sockets"
-	"github.com/hastate/hastate/internal/gate/buffer"
 	"github.com/hastate/hastate/internal/gate/dialect"
 )
 
@@ -56,7 +55,7 @@ func (c *http1Conn) Read(p []byte) (int, error) {
 // http.Transport would report the write error and discard the response, so the error waits until
 // the transport has read the response, or failed to, and closes the connection.
 func (c *http1Conn) Write(p []byte) (int, error) {
-	n, err := c.Conn.Write(p)
+	n, err := writeBatched(c.Conn, p)
 	c.written.Add(int64(n))
 	if err != nil && c.uploading.Load() {
 		<-c.closed
@@ -64,13 +63,11 @@ func (c *http1Conn) Write(p []byte) (int, error) {
 	return n, err
 }
 
-var copyBuffers buffer.CopyPool
-
 // ReadFrom implements io.ReaderFrom. Without it, http.Transport allocates a buffer for each upload.
 func (c *http1Conn) ReadFrom(body io.Reader) (int64, error) {
-	space := copyBuffers.Get()
-	defer copyBuffers.Put(space)
-	return io.CopyBuffer(struct{ io.Writer }{c}, body, space)
+	space := uploadBuffers.Get().(*uploadBuffer)
+	defer uploadBuffers.Put(space)
+	return io.CopyBuffer(struct{ io.Writer }{c}, body, space[:uploadBytes])
 }
 
 // Close implements net.Conn.
@@ -141,6 +138,8 @@ type socket struct {
 	// waiting is set if the socket was empty, and nothing has been read from it since.
 	waiting bool
 	closed  bool
+	// batch collects what is written during writeBatched, and is otherwise nil.
+	batch []byte
 	// paused makes Read time out at once, which TLS survives. It belongs to the reader.
 	paused bool
 }
