@@ -96,9 +96,10 @@ func Address(r *http.Request, trusted []netip.Prefix, fromGate bool) netip.Addr 
 
 // parseAddr reads an IP address with or without a port. The result is invalid if text is neither.
 func parseAddr(text string) netip.Addr {
-	addr, _ := netip.ParseAddr(text)
-	if withPort, err := netip.ParseAddrPort(text); err == nil {
-		addr = withPort.Addr()
+	withPort, err := netip.ParseAddrPort(text)
+	addr := withPort.Addr()
+	if err != nil {
+		addr, _ = netip.ParseAddr(text)
 	}
 	return addr.Unmap().WithZone("")
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/tidwall/gjson"
 
 	"github.com/hastate/hastate/internal/engine/prefill"
+	"github.com/hastate/hastate/internal/gate/jsonscan"
 )
 
 // Responses is the OpenAI Responses API.
@@ -60,8 +61,8 @@ func (e Endpoint) HasActingTools(request gjson.Result) bool {
 	if e.Dialect != Responses {
 		return false
 	}
-	for key, value := range request.ForEach {
-		if key.Str == "tools" && slices.ContainsFunc(value.Array(), func(tool gjson.Result) bool {
+	for name, value := range jsonscan.Members(request.Raw) {
+		if name == "tools" && slices.ContainsFunc(gjson.Parse(value).Array(), func(tool gjson.Result) bool {
 			kind := tool.Get("type").Str
 			return !slices.Contains(repeatableTools, kind) && !strings.HasPrefix(kind, "web_search")
 		}) {
@@ -72,15 +73,15 @@ func (e Endpoint) HasActingTools(request gjson.Result) bool {
 }
 
 func usesServerState(request gjson.Result) bool {
-	for key, value := range request.ForEach {
+	for name, value := range jsonscan.Members(request.Raw) {
 		stateful := false
-		switch key.Str {
+		switch name {
 		case "previous_response_id", "conversation", "prompt":
-			stateful = value.String() != ""
+			stateful = gjson.Parse(value).String() != ""
 		case "background":
-			stateful = value.Bool()
+			stateful = gjson.Parse(value).Bool()
 		case "input":
-			stateful = value.IsArray() && value.Get(`#(type=="item_reference")`).Exists()
+			stateful = strings.HasPrefix(value, "[") && gjson.Get(value, `#(type=="item_reference")`).Exists()
 		}
 		if stateful {
 			return true
