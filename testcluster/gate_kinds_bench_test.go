@@ -73,6 +73,7 @@ func BenchmarkGateKinds(b *testing.B) {
 		b.Fatal(err)
 	}
 	cluster := New(b, Options{Configure: func(c *node.Config) {
+		c.LogStore = node.DefaultLogStore // a test cluster would mix all kinds
 		c.Gate.Listen = "127.0.0.1:0"
 		c.Instances[0].Address = direct
 		c.Gate.Resume = resume.Always

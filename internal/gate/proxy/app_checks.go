@@ -3,7 +3,6 @@
 package proxy
 
 import (
-	"crypto/hmac"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -60,7 +59,7 @@ func (a *appRequest) choosesServer() bool { return a != nil && a.relay == "" }
 
 // appRequestOf returns nil unless r has an application gate's pass. It verifies the pass, and
 // restores the path that the client asked for.
-func appRequestOf(cfg *Config, ownPass string, r *http.Request) *appRequest {
+func appRequestOf(cfg *Config, passes *appPasses, r *http.Request) *appRequest {
 	header := r.Header
 	pass := header.Get(protocol.HeaderPass)
 	claim, isAppPass := strings.CutPrefix(pass, protocol.AppPrefix)
@@ -68,12 +67,10 @@ func appRequestOf(cfg *Config, ownPass string, r *http.Request) *appRequest {
 		return nil
 	}
 
-	// The claim is CERTIFICATE/EXPIRY/MAC. Derive the pass for that certificate and expiry from
-	// this gate's secret, which changes when the node restarts.
+	// The claim is CERTIFICATE/EXPIRY/MAC.
 	certificate, rest, _ := strings.Cut(claim, "/")
 	expiryText, _, _ := strings.Cut(rest, "/")
 	expires, _ := strconv.ParseInt(expiryText, 10, 64) // a malformed one fails the comparison below
-	expectedPass := protocol.AppPass(ownPass, certificate, expires)
 
 	app := &appRequest{
 		name:    protocol.AppPrefix + certificate + "/" + shorten(header.Get(protocol.HeaderOrigin)),
@@ -83,7 +80,7 @@ func appRequestOf(cfg *Config, ownPass string, r *http.Request) *appRequest {
 		counted: header.Values(protocol.HeaderCounted),
 	}
 	switch {
-	case !hmac.Equal([]byte(pass), []byte(expectedPass)):
+	case !passes.verify(pass, certificate, expires):
 		app.refusal = protocol.Refuse(protocol.RefusedPass,
 			"node "+cfg.Node+" has restarted since the application gate got its pass")
 	case time.Now().Unix() > expires: // its host may have slept; its next table has a new pass

@@ -43,6 +43,8 @@ type Gate struct {
 	log *slog.Logger
 	// pass is the secret by which this gate recognizes the gates of other members.
 	pass string
+	// appPasses are derived from pass.
+	appPasses appPasses
 
 	// client is the half that chooses a server for a client's request, and retries it.
 	client *clientside.Gate
@@ -132,6 +134,7 @@ func assemble(cfg Config, view *routing.View) (*Gate, error) {
 		cfg.Traffic.SetLoad(g.loads)
 	}
 
+	g.appPasses.secret = g.pass
 	g.proxy = &httputil.ReverseProxy{
 		Transport:      g,
 		Rewrite:        g.rewrite,

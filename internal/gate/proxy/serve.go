@@ -32,7 +32,7 @@ func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // serve is ServeHTTP for a request that may have started before. It returns nil unless the request
 // is to start over: with an application gate's newer routes, or at the next group of its search.
 func (g *Gate) serve(w http.ResponseWriter, original *http.Request, from handover) *handover {
-	app := appRequestOf(&g.cfg, g.pass, original)
+	app := appRequestOf(&g.cfg, &g.appPasses, original)
 	if g.serveEndpoint(w, original, app) {
 		return nil
 	}

@@ -69,11 +69,17 @@ func parseRequest(body []byte) (*request, error) {
 	if !jsonscan.ValidBytes(body) || !jsonscan.View(body).IsObject() {
 		return nil, invalid("the request body must be one uncompressed JSON object")
 	}
-	if err := json.Unmarshal(body, r); err != nil {
-		return nil, invalid("a field has the wrong type: %v", err)
-	}
+
+	// The input is most of a request, and json.Unmarshal would pass over it twice.
+	withoutInput := []byte(`{"input":null`)
 	for name, value := range jsonscan.MemberBytes(bytes.TrimSpace(body)) {
 		r.fields[name] = value
+		if name != "input" {
+			withoutInput = fmt.Appendf(withoutInput, ",%s:%s", encode(name), value)
+		}
+	}
+	if err := json.Unmarshal(append(withoutInput, '}'), r); err != nil {
+		return nil, invalid("a field has the wrong type: %v", err)
 	}
 
 	switch input := r.fields["input"]; {
