@@ -127,6 +127,9 @@ type LimitError struct {
 // LimitStoreBytes is the Limit of a write for which a voter's disk has no room.
 const LimitStoreBytes = "store_bytes"
 
+// LimitGroupBytes is the Limit of a write that would grow a group past its quota.
+const LimitGroupBytes = "bytes of the group's sessions"
+
 func (e *LimitError) Error() string {
 	message := fmt.Sprintf("%s is %d, the limit is %d", e.Limit, e.Actual, e.Maximum)
 	if e.Limit == LimitStoreBytes {

@@ -143,6 +143,7 @@ func advice(command string, err error) string {
 		own       adviceError
 		ofApply   apply.Error
 		notLeader *hastate.NotLeaderError
+		limit     *hastate.LimitError
 	)
 	switch {
 	case errors.As(err, &own):
@@ -170,6 +171,11 @@ func advice(command string, err error) string {
 		return "stop writing with this epoch; hactl primary shows the newest"
 	case errors.Is(err, hastate.ErrConflict):
 		return "nothing was done: read the record again, and retry if the change still applies"
+	case errors.As(err, &limit) && limit.Limit == hastate.LimitStoreBytes:
+		return "this write was refused: see hactl status for the voter that needs space, then retry"
+	case errors.As(err, &limit) && limit.Limit == hastate.LimitGroupBytes:
+		return "this write was refused: delete sessions of the group, " +
+			"or raise its quota with hactl group set --session-quota"
 	case errors.Is(err, hastate.ErrLimit), errors.Is(err, hastate.ErrInvalid):
 		return "nothing was done: correct the value, see " + command + " --help"
 	case errors.Is(err, hastate.ErrPrecondition):

@@ -313,6 +313,8 @@ func TestAdvice(t *testing.T) {
 			status.Error(codes.PermissionDenied, "no"),
 			status.Error(codes.Unauthenticated, "no"),
 		},
+		"the voter that needs space": {&hastate.LimitError{Limit: hastate.LimitStoreBytes}},
+		"raise its quota":            {&hastate.LimitError{Limit: hastate.LimitGroupBytes}},
 		"more than one cluster": {
 			fmt.Errorf("gave up: %w: %w", context.DeadlineExceeded, &hastate.OtherClusterError{}),
 		},

@@ -30,8 +30,8 @@ func (a *app) warnOfUndonePurges(cmd *cobra.Command, archive *pb.ArchiveHeader) 
 			if e.GetAction() == "ErasureService/PurgeSessions" &&
 				applied &&
 				!strings.HasSuffix(e.GetTarget(), " dry_run=true") {
-				a.notef("warning: this restore undoes the session purge of %s (%s): repeat it afterward",
-					seconds(e.GetUnixMs()), e.GetTarget())
+				a.notef("warning: this restore undoes the session purge of %s (%s): repeat it afterward%s",
+					seconds(e.GetUnixMs()), e.GetTarget(), howToRepeat(e.GetTarget()))
 			}
 		}
 		req.Before = resp.GetNext()
@@ -39,4 +39,20 @@ func (a *app) warnOfUndonePurges(cmd *cobra.Command, archive *pb.ArchiveHeader) 
 			return nil
 		}
 	}
+}
+
+// howToRepeat explains the selectors in the target of a purge's audit entry.
+func howToRepeat(target string) string {
+	target = " " + target
+	shown := strings.Count(target, " selector=")
+	switch {
+	case strings.Contains(target, " omitted="):
+		return " from your own records, because this list of selectors is incomplete"
+	case shown > 1 && !strings.Contains(target, " selectors="):
+		// Release 0.7.0 recorded each label of its only selector separately.
+		return ", with these labels together in one --selector"
+	case shown > 0:
+		return ", with one --selector for each selector shown"
+	}
+	return ""
 }

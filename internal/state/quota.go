@@ -5,6 +5,7 @@ package state
 import (
 	"google.golang.org/protobuf/encoding/protowire"
 
+	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/state/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -68,7 +69,7 @@ func (s *State) checkQuota(group string) *pb.Result {
 	if total <= quota || !s.addsContent() {
 		return nil
 	}
-	return overLimit("bytes of the group's sessions", quota, total)
+	return overLimit(hastate.LimitGroupBytes, quota, total)
 }
 
 // addsContent reports whether the staged changes add more content than they remove. It reads the
