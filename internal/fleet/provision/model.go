@@ -80,9 +80,12 @@ var (
 	gpuSet = regexp.MustCompile(`^(?:(?:0|[1-9]\d{0,2}|(?:GPU|MIG)-[0-9a-f-]{8,36})(?:,|$))+$`)
 )
 
+// preset returns the preset that a model names or implies, or "".
+func (m *Model) preset() string { return cmp.Or(kinds.ParseName(m.Preset), m.impliedPreset()) }
+
 // normalize checks a model, and gives each value one spelling.
 func (m *Model) normalize(group string, at position) error {
-	m.Preset = cmp.Or(kinds.ParseName(m.Preset), m.impliedPreset())
+	m.Preset = m.preset()
 	if err := m.checkValues(group, at); err != nil {
 		return err
 	}

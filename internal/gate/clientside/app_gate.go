@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net/http"
 	"slices"
 	"strconv"
@@ -153,12 +154,18 @@ func (g *Gate) RemoteStore(request *exchange.Exchange, out *http.Request) respon
 
 			delay := retry.Delay(failures, firstPause, lastPause/4)
 			if ctxErr := retry.Sleep(ctx, delay); ctxErr != nil {
+				if errors.Is(err, ErrMemberBusy) && errors.Is(ctxErr, context.DeadlineExceeded) {
+					return nil, err
+				}
 				// Only the text of err is kept, so that the error matches nothing but ctxErr.
 				return nil, errors.Join(ctxErr, errors.New(err.Error()))
 			}
 		}
 	}
 }
+
+// ErrMemberBusy means that a member's gate had no room for a step of the response store.
+var ErrMemberBusy = errors.New("a member is busy")
 
 // askMember has a member run one step of the response store for the client's request out. The error
 // is a *responses.Error if the member has refused. Any other is worth a try at the next member.
@@ -187,6 +194,9 @@ func (g *Gate) askMember(
 	}
 
 	reason := cmp.Or(res.Header.Get(protocol.HeaderReason), res.Status)
+	if protocol.ReadFailure(res.Header).Kind == protocol.KindBusy {
+		return nil, fmt.Errorf("%w: %s", ErrMemberBusy, reason)
+	}
 	if res.StatusCode == http.StatusServiceUnavailable {
 		return nil, errors.New(reason)
 	}

@@ -43,9 +43,8 @@ func (paths knownPaths) match(method, path string) bool {
 
 // beginsKnownPath reports whether all that a pattern spells out is the start of a known API's path.
 func beginsKnownPath(pattern []string) bool {
-	isWildcard := func(segment string) bool { return strings.HasPrefix(segment, "*") }
 	start := pattern
-	for len(start) > 0 && isWildcard(start[len(start)-1]) {
+	for len(start) > 0 && isWildcardSegment(start[len(start)-1]) {
 		start = start[:len(start)-1]
 	}
 	begins := func(r rule) bool {

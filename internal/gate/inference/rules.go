@@ -81,6 +81,19 @@ func (rules Rules) MatchesAsOwn(method, path string) bool {
 	return false
 }
 
+// OpenJobs reports whether the rules look like those of jobs that the known APIs do not have: one has
+// a wildcard for an ID, and the path before that takes a POST.
+func (rules Rules) OpenJobs() bool {
+	return slices.ContainsFunc(rules, func(r rule) bool {
+		id := slices.IndexFunc(r.segments, isWildcardSegment)
+		if id < 0 {
+			return false
+		}
+		collection := "/" + strings.Join(r.segments[:id], "/")
+		return rules.Matches(http.MethodPost, collection) && !Job(http.MethodGet, collection+"/id")
+	})
+}
+
 // Specificity is 0 if no rule matches a request. Otherwise it grows with the literal segments of
 // the best rule that does, and among equals is higher if that rule has a method.
 func (rules Rules) Specificity(method, path string) int {
@@ -173,11 +186,13 @@ func (r rule) matchPath(segments []string) bool {
 
 func (r rule) hasWildcard() bool { return r.literals() < len(r.segments) }
 
+func isWildcardSegment(segment string) bool { return strings.HasPrefix(segment, "*") }
+
 // literals counts the segments that are no wildcard.
 func (r rule) literals() int {
 	count := 0
 	for _, segment := range r.segments {
-		if !strings.HasPrefix(segment, "*") {
+		if !isWildcardSegment(segment) {
 			count++
 		}
 	}

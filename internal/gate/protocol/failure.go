@@ -25,6 +25,8 @@ const (
 	KindPrimaryOnly Kind = "primary-only"
 	// KindOverloaded means that the gate gets more requests than its CPU can carry.
 	KindOverloaded Kind = "overloaded"
+	// KindBusy means that a gate is at its limit of requests or of memory.
+	KindBusy Kind = "busy"
 )
 
 // Failure is why a request got no response from a model server.
@@ -96,6 +98,7 @@ func Unavailable(reason string) *Failure {
 // Busy is Unavailable for a gate that has no room for the request now.
 func Busy(reason string) *Failure {
 	failure := Unavailable(reason)
+	failure.Kind = KindBusy
 	failure.RetryAfter = time.Second
 	return failure
 }

@@ -102,6 +102,7 @@ func (a *AppGate) Follow(t *AppTable) error {
 
 	cfg := Config{Settings: t.Settings, Node: a.cfg.ID, Logger: a.cfg.Logger, Traffic: a.cfg.Traffic, app: a}
 	cfg.AccessLog = t.Settings.AccessLog || a.cfg.AccessLog
+	cfg.Limits.KeptBytes = min(cfg.Limits.KeptBytes, mostKeptBytes(memoryLimit())) // members may have more memory
 	gate, err := assemble(cfg, &a.view)
 	if err != nil {
 		return err

@@ -43,6 +43,9 @@ func (g *Gate) AppTable(groups []string, peers map[string]routing.Peer) *AppTabl
 	if !g.shared.Limits.HoldTimeIsSet {
 		settings.Limits.HoldTime = 0 // the application gate must see that it is the default too
 	}
+	if !g.keptBytesIsSet {
+		settings.Limits.KeptBytes = 0
+	}
 	return &AppTable{
 		Table:      *g.shared.Cluster.Table(groups, peers, cfg.Node, cfg.Node),
 		Settings:   settings,
@@ -87,9 +90,8 @@ func (s *Settings) forApp() Settings {
 		AccessLog:         s.AccessLog,
 	}
 
-	// These two limits follow each process's own memory.
+	// One application gate may carry the requests of all nodes, so only its own memory limits them.
 	out.Limits.Requests = 0
-	out.Limits.KeptBytes = 0
 
 	// With API keys, forApp returns limits even where there were none. If there are routes, the
 	// default route must not gain any that way: Validate would refuse them if one of the routes

@@ -251,16 +251,21 @@ var DefaultLimits = Limits{
 const requestMemory = 128 << 10
 
 // withDefaults fills zero fields for this process's memory limit.
-func (l Limits) withDefaults() Limits {
-	memory := debug.SetMemoryLimit(-1) // a negative value only reads the limit
-	return l.within(memory)
+func (l Limits) withDefaults() Limits { return l.within(memoryLimit()) }
+
+// memoryLimit returns that of this process.
+func memoryLimit() int64 {
+	return debug.SetMemoryLimit(-1) // a negative value only reads the limit
 }
+
+// mostKeptBytes returns the buffers' share of a process's memory.
+func mostKeptBytes(memory int64) int64 { return memory / 4 }
 
 // within fills zero fields for a process with that much memory. Buffers may use a quarter of it,
 // and requests a third. The rest is for the node's state and for garbage.
 func (l Limits) within(memory int64) Limits {
 	defaults := DefaultLimits
-	defaults.KeptBytes = min(defaults.KeptBytes, memory/4)
+	defaults.KeptBytes = min(defaults.KeptBytes, mostKeptBytes(memory))
 	defaults.Requests = int(min(int64(defaults.Requests), memory/3/requestMemory))
 
 	l.Requests = cmp.Or(l.Requests, defaults.Requests)

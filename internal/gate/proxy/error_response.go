@@ -167,7 +167,16 @@ func writeFailure(w http.ResponseWriter, r *http.Request, call *request, failure
 	header.Set("Content-Type", "application/json")
 	w.WriteHeader(failure.Status)
 	body := dialect.ErrorBody(r.URL.Path, failure.Status, message)
-	_, _ = w.Write(dialect.WithErrorCode(body, failure.Code)) // the client may have left
+	_, _ = w.Write(dialect.WithErrorCode(body, errorCode(failure))) // the client may have left
+}
+
+// errorCode returns the code that replaces the API's usual one, or "". Of another gate's failure, only
+// the kind is known.
+func errorCode(failure *protocol.Failure) string {
+	if failure.Kind == protocol.KindBusy {
+		return "gate_busy"
+	}
+	return failure.Code
 }
 
 // failureMessage returns the text for the client, which says whether a retry is safe. A failure
@@ -178,7 +187,7 @@ func failureMessage(call *exchange.Exchange, failure *protocol.Failure) string {
 	}
 
 	message := fmt.Sprintf("no response from the %s of group %q: %s", call.ServerNoun(), call.Group, failure.Reason)
-	if failure.Status < http.StatusInternalServerError { // the client is at fault, not the server
+	if failure.Status < http.StatusInternalServerError || failure.Kind == protocol.KindBusy { // no fault of the server
 		message = fmt.Sprintf("group %q: %s", call.Group, failure.Reason)
 	}
 	switch {

@@ -41,6 +41,8 @@ import (
 type Gate struct {
 	cfg Config
 	log *slog.Logger
+	// keptBytesIsSet is false if Limits.KeptBytes is the default for this process's memory.
+	keptBytesIsSet bool
 	// pass is the secret by which this gate recognizes the gates of other members.
 	pass string
 	// appPasses are derived from pass.
@@ -107,12 +109,14 @@ func assemble(cfg Config, view *routing.View) (*Gate, error) {
 
 	// Fill in the defaults.
 	holdTimeIsSet := cfg.Limits.HoldTime != 0
+	keptBytesIsSet := cfg.Limits.KeptBytes != 0
 	cfg.Limits = cfg.Limits.withDefaults()
 	cfg.Group = groupOf(cfg)
 	cfg.Logger = loggerOrDiscard(cfg.Logger)
 
 	g := &Gate{cfg: cfg, log: cfg.Logger, pass: rand.Text(), shared: newShared(&cfg, view)}
 	g.shared.Limits.HoldTimeIsSet = holdTimeIsSet
+	g.keptBytesIsSet = keptBytesIsSet
 	g.shared.Jobs = jobs.New(cfg.SpoolDir, cfg.Logger)
 	g.spool = &buffer.Spool{Fallback: cfg.SpoolDir}
 	if cfg.app != nil {

@@ -3,8 +3,10 @@
 package proxy
 
 import (
-	"encoding/binary"
 	"errors"
+	"io"
+	"sync"
+	"time"
 
 	"github.com/hastate/hastate/internal/gate/jsonscan"
 	"github.com/hastate/hastate/internal/gate/reqinfo"
@@ -28,11 +30,8 @@ type frameChecker struct {
 	lacks func(name string) bool
 	// finder scans the current message.
 	finder jsonscan.Finder
-	// header is that of the current frame, or its start.
-	header []byte
-	// left is how much of that frame's payload is still to come.
-	left uint64
-	// position is how much of it has passed.
+	frameCursor
+	// position is how much of the current frame's payload has passed.
 	position uint64
 	// plain is the buffer for a part of the payload without its mask.
 	plain []byte
@@ -41,61 +40,29 @@ type frameChecker struct {
 // check processes the next bytes from the client.
 func (f *frameChecker) check(p []byte) error {
 	for len(p) > 0 {
-		if f.left == 0 {
-			if err := f.addToHeader(p[0]); err != nil {
-				return err
-			}
-			p = p[1:]
-			continue
+		n, isPayload := f.advance(p)
+		var err error
+		switch {
+		case isPayload:
+			err = f.checkPayload(p[:n])
+		case f.header.isWhole():
+			err = f.checkHeader()
 		}
-
-		part := p[:min(uint64(len(p)), f.left)]
-		p = p[len(part):]
-		f.left -= uint64(len(part))
-		if err := f.checkPayload(part); err != nil {
+		if err != nil {
 			return err
 		}
+		p = p[n:]
 	}
 	return nil
 }
 
-// headerLength returns the size of the current header, as far as its start shows.
-func (f *frameChecker) headerLength() int {
-	const start, mask = 2, 4
-	if len(f.header) < start {
-		return start
-	}
-	switch f.header[1] & frameLength {
-	case 126:
-		return start + 2 + mask
-	case 127:
-		return start + 8 + mask
-	}
-	return start + mask
-}
-
-// addToHeader processes a byte that belongs to no payload.
-func (f *frameChecker) addToHeader(b byte) error {
-	if len(f.header) == f.headerLength() {
-		f.header = f.header[:0] // that frame has ended
-	}
-	f.header = append(f.header, b)
-	if len(f.header) < f.headerLength() {
-		return nil
-	}
+// checkHeader begins a frame.
+func (f *frameChecker) checkHeader() error {
 	if f.header[0]&frameReserved != 0 || f.header[1]&frameMasked == 0 {
 		return errors.New("a WebSocket frame has an extension, or no mask")
 	}
 
 	f.position = 0
-	f.left = uint64(f.header[1] & frameLength)
-	switch f.left {
-	case 126:
-		f.left = uint64(binary.BigEndian.Uint16(f.header[2:]))
-	case 127:
-		f.left = binary.BigEndian.Uint64(f.header[2:])
-	}
-
 	beginsMessage := f.header[0]&frameOpcode != 0 && f.header[0]&frameControl == 0
 	if beginsMessage {
 		f.finder = jsonscan.Finder{Names: messageFields, OnValue: f.checkName}
@@ -109,7 +76,7 @@ func (f *frameChecker) checkPayload(part []byte) error {
 	if f.header[0]&frameControl != 0 {
 		return nil
 	}
-	mask := f.header[len(f.header)-4:]
+	mask := f.header[len(f.header)-maskBytes:]
 	f.plain = append(f.plain[:0], part...)
 	for i := range f.plain {
 		f.plain[i] ^= mask[f.position%4]
@@ -131,6 +98,15 @@ type checkedSocket struct {
 	frames frameChecker
 	// refused is called with the reason for that.
 	refused func(error)
+
+	// mu guards the writes, and the following fields.
+	mu sync.Mutex
+	// sent follows the server's frames, because the gate's own must not interrupt one.
+	sent frameCursor
+	// refusal is nil until the gate ends the connection.
+	refusal error
+	// told is set once the client has been sent the close frame.
+	told bool
 }
 
 // Read implements io.Reader.
@@ -138,7 +114,52 @@ func (s *checkedSocket) Read(p []byte) (int, error) {
 	n, err := s.socket.Read(p)
 	if refusal := s.frames.check(p[:n]); refusal != nil {
 		s.refused(refusal)
+		s.refuse(refusal)
 		return 0, refusal
 	}
 	return n, err
+}
+
+// refuse tells the client why the connection ends, and waits briefly for it to close. Closing with its
+// input unread could discard the close frame.
+func (s *checkedSocket) refuse(refusal error) {
+	s.mu.Lock()
+	s.refusal = refusal
+	s.tell()
+	s.mu.Unlock()
+
+	_ = s.SetReadDeadline(time.Now().Add(halfCloseTimeout)) // it fails only if the connection is gone
+	_, _ = io.Copy(io.Discard, s.socket)
+}
+
+// tell sends the close frame, unless a frame of the server is unfinished. The caller holds mu.
+func (s *checkedSocket) tell() {
+	if s.told || s.sent.inFrame() {
+		return
+	}
+	s.told = true
+	_, _ = s.socket.Write(closeFrame(s.refusal.Error())) // the client may have left
+	_ = s.CloseWrite()
+}
+
+// Write implements io.Writer. After a refusal, it drops all but the rest of the current frame.
+func (s *checkedSocket) Write(p []byte) (int, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.told {
+		return len(p), nil
+	}
+
+	end := 0
+	for end < len(p) && (s.refusal == nil || s.sent.inFrame()) {
+		n, _ := s.sent.advance(p[end:])
+		end += n
+	}
+	if n, err := s.socket.Write(p[:end]); err != nil {
+		return n, err
+	}
+	if s.refusal != nil {
+		s.tell()
+	}
+	return len(p), nil
 }

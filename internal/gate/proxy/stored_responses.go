@@ -16,6 +16,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/gate/buffer"
+	"github.com/hastate/hastate/internal/gate/clientside"
 	"github.com/hastate/hastate/internal/gate/dialect"
 	"github.com/hastate/hastate/internal/gate/protocol"
 	"github.com/hastate/hastate/internal/gate/reqinfo"
@@ -327,6 +328,11 @@ func (s *storedCall) failure(err error, phase storePhase) error {
 			Status: http.StatusInternalServerError,
 			Reason: "the response store failed: " + err.Error(),
 		}
+	}
+	if errors.Is(err, clientside.ErrMemberBusy) {
+		failure := protocol.Busy(err.Error())
+		failure.Started = phase == afterModel
+		return failure
 	}
 	reason := "the response store is unavailable: " + err.Error()
 	if !s.gate.shared.Cluster.Quorum() {
