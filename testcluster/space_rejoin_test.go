@@ -87,14 +87,7 @@ func TestSpace_VoterRejoinsAfterDeletes(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := New(t, withShortLog(onSmallDisks(t, "n3")))
-		c.WaitPrimary(0)
-		small := c.Member("n3")
-		small.Stop()
-		// The next leader has never measured the small disk.
-		leader := c.WaitLeader()
-		leader.Stop()
-		leader.Start()
-		c.WaitLeader()
+		small := stopUnmeasured(c, "n3")
 		putTooMany(t, c)
 
 		small.Start()

@@ -33,7 +33,7 @@ func (s *service) AppendPipeline(
 	in := make(chan arrival, receiveAhead)
 	// The goroutine ends with the stream's context, which gRPC ends when this
 	// function returns.
-	if !s.t.start(func() { receiveAppends(stream, from, s.t.opts.Guard, in) }) {
+	if !s.t.start(func() { s.t.receiveAppends(stream, from, in) }) {
 		return s.t.stopping()
 	}
 	c := &coalescer{
@@ -52,10 +52,9 @@ type arrival struct {
 	err     error // io.EOF: the sender is done
 }
 
-func receiveAppends(
+func (t *Transport) receiveAppends(
 	stream grpc.BidiStreamingServer[peerpb.AppendPipelineRequest, peerpb.AppendPipelineResponse],
 	from raft.ServerID,
-	guard Guard,
 	in chan<- arrival,
 ) {
 	for {
@@ -67,9 +66,7 @@ func receiveAppends(
 			a.request, a.err = appendRequest(from, msg.GetAppend())
 		}
 		if a.err == nil {
-			if err := guard.CheckAppend(from, a.request, 0); err != nil {
-				a.err = unavailable(err)
-			}
+			a.err = t.vetAppend(stream.Context(), from, a.request, 0)
 		}
 		select {
 		case in <- a:

@@ -94,6 +94,8 @@ type Options struct {
 	Refuse func() error
 	// Guard, if set, checks requests against what this node has applied.
 	Guard Guard
+	// Room, if set, keeps an append from Raft by returning an error, which the sender gets.
+	Room func(ctx context.Context, r *raft.AppendEntriesRequest) error
 	// BeforePreVote is called with a candidate's pre-vote request before that goes to Raft, and may
 	// wait, not beyond ctx; nil: nothing is called.
 	BeforePreVote func(ctx context.Context, r *raft.RequestPreVoteRequest)
@@ -120,6 +122,9 @@ func (o Options) withDefaults() Options {
 	}
 	if o.OnClusterID == nil {
 		o.OnClusterID = func(string) error { return nil }
+	}
+	if o.Room == nil {
+		o.Room = func(context.Context, *raft.AppendEntriesRequest) error { return nil }
 	}
 	if o.Guard == nil {
 		o.Guard = unguarded{}

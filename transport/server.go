@@ -121,6 +121,22 @@ func appendRequest(from raft.ServerID, in *peerpb.AppendEntriesRequest) (*raft.A
 	return r, checkAppend(r)
 }
 
+// vetAppend is the refusal of Options.Guard or Options.Room as a gRPC status, or nil.
+func (t *Transport) vetAppend(
+	ctx context.Context,
+	from raft.ServerID,
+	r *raft.AppendEntriesRequest,
+	prevChecksum uint64,
+) error {
+	if err := t.opts.Guard.CheckAppend(from, r, prevChecksum); err != nil {
+		return unavailable(err)
+	}
+	if err := t.opts.Room(ctx, r); err != nil {
+		return hastate.ToStatus(err)
+	}
+	return nil
+}
+
 func (s *service) append(ctx context.Context, in *peerpb.AppendEntriesRequest) (*peerpb.AppendEntriesResponse, error) {
 	from, err := s.t.admit(ctx, true)
 	if err != nil {
@@ -134,8 +150,8 @@ func (s *service) append(ctx context.Context, in *peerpb.AppendEntriesRequest) (
 	if resp := s.t.whileInstalling(from, r); resp != nil {
 		return appendResponseToProto(resp), nil
 	}
-	if err := s.t.opts.Guard.CheckAppend(from, r, in.GetPrevLogChecksum()); err != nil {
-		return nil, unavailable(err)
+	if err := s.t.vetAppend(ctx, from, r, in.GetPrevLogChecksum()); err != nil {
+		return nil, err
 	}
 	resp, err := as[*raft.AppendEntriesResponse](s.t.handOver(ctx, r, nil))
 	if err != nil {

@@ -34,6 +34,8 @@ import (
 const (
 	// measureTimeout bounds one round of measurements.
 	measureTimeout = 500 * time.Millisecond
+	// rememberFor is how long a refusal is reported while the disk stays low on space.
+	rememberFor = 30 * time.Second
 	// minPause is the least time between two rounds.
 	minPause = 50 * time.Millisecond
 	// minBudget lets deletes through on the fullest disk.
@@ -60,6 +62,8 @@ type Guard struct {
 	// spent is the cost of all commands that were admitted.
 	spent   atomic.Int64
 	verdict atomic.Pointer[verdict]
+	// refused is when a command was last refused, or nil.
+	refused atomic.Pointer[time.Time]
 }
 
 // Voter is the disk space of one voter.
@@ -213,6 +217,8 @@ func (g *Guard) Admit(cmd *pb.Command, cost int) error {
 		return nil
 	}
 	if verdict.level >= datadir.Short && !allowedAt(verdict.level, cmd, g.cfg.State) {
+		now := time.Now()
+		g.refused.Store(&now)
 		voter := verdict.tightest
 		return &hastate.LimitError{
 			Limit:   hastate.LimitStoreBytes,
@@ -230,6 +236,16 @@ func (g *Guard) Admit(cmd *pb.Command, cost int) error {
 func (g *Guard) Refusing() (Voter, bool) {
 	verdict := g.verdict.Load()
 	if verdict == nil || verdict.level < datadir.Short {
+		return Voter{}, false
+	}
+	return verdict.tightest, true
+}
+
+// Refused returns the voter with the least room, if it is still low on space and a write was refused
+// just now. At its limit, a store alternates between refusing writes and reclaiming a little space.
+func (g *Guard) Refused() (Voter, bool) {
+	verdict, refused := g.verdict.Load(), g.refused.Load()
+	if verdict == nil || verdict.level == datadir.Ample || refused == nil || time.Since(*refused) > rememberFor {
 		return Voter{}, false
 	}
 	return verdict.tightest, true

@@ -170,6 +170,26 @@ func TestGuard_WritesWaitForMeasurement(t *testing.T) {
 	})
 }
 
+func TestGuard_RemembersRefusal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disks := map[string]datadir.Space{"a": ample, "b": short, "c": ample}
+		g := start(t, disks)
+		if g.Admit(batch(put("", "new", 1)), 1) == nil {
+			t.Fatal("the write was admitted")
+		}
+		low := *g.verdict.Load()
+		low.level = datadir.Low
+		g.verdict.Store(&low)
+		if voter, refused := g.Refused(); !refused || voter.ID != "b" {
+			t.Errorf("with a little space again: voter %q, refused: %v", voter.ID, refused)
+		}
+		pass(t, rememberFor+time.Second)
+		if _, refused := g.Refused(); refused {
+			t.Error("an old refusal is still reported")
+		}
+	})
+}
+
 func TestGuard_CheckRestore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, map[string]datadir.Space{"a": ample, "b": short, "c": ample})

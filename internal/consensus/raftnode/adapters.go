@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/cluster/member"
 	"github.com/hastate/hastate/internal/storage/logstore"
 	"github.com/hastate/hastate/transport"
@@ -69,16 +70,17 @@ type opening struct {
 	*transport.Transport
 	scanned  *atomic.Bool
 	preVotes *preVotes
-	// fromStart is set when a node refuses the log from its first entry on.
-	fromStart *atomic.Bool
-	logs      raft.LogStore
+	// refusedEntry is Node.refusedEntry.
+	refusedEntry *atomic.Uint64
+	logs         raft.LogStore
 	// yields is Node.yields.
 	yields func() bool
 }
 
 // AppendEntries implements raft.Transport. The leader of a restore that has not reached the others
 // stands on a state that they do not have, and nothing of their log fits to it. Raft would send a
-// snapshot if it lacked its first entry, and goes on with that for ever otherwise.
+// snapshot if it lacked its first entry, and goes on with that for ever otherwise. A peer
+// that has no room for the entries needs a snapshot too.
 func (o opening) AppendEntries(
 	id raft.ServerID,
 	at raft.ServerAddress,
@@ -88,7 +90,10 @@ func (o opening) AppendEntries(
 	fill(o.logs, r)
 	err := o.Transport.AppendEntries(id, at, r, answer)
 	if err == nil && !answer.Success && answer.Term == r.Term && r.PrevLogEntry == 0 && len(r.Entries) > 0 {
-		o.fromStart.Store(true)
+		o.refusedEntry.Store(1)
+	}
+	if limit, ok := errors.AsType[*hastate.LimitError](err); ok && limit.Limit == hastate.LimitStoreBytes {
+		o.refusedEntry.Store(r.PrevLogEntry + uint64(len(r.Entries)))
 	}
 	return err
 }
@@ -207,7 +212,7 @@ func (n *Node) startRaft() (err error) {
 		},
 		&stable{Store: n.logs, n: n},
 		n.cfg.Dir.Snapshots,
-		opening{n.Transport, scanned, &n.preVotes, &n.fromStart, n.logs, n.yields},
+		opening{n.Transport, scanned, &n.preVotes, &n.refusedEntry, n.logs, n.yields},
 	)
 	if err == nil {
 		close(n.raftReady)

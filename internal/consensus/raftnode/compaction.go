@@ -27,9 +27,9 @@ func (n *Node) Compact(ctx context.Context) error {
 	space := n.cfg.Dir.Space
 	for retry.SleepOrWake(ctx, clock.InAligned(compactInterval), space.LogTooLarge()) == nil {
 		n.cfg.Dir.CheckPresent()
-		if n.fromStart.Swap(false) {
-			if err := n.CompactTo(1); err != nil && ctx.Err() == nil {
-				n.log.Warn("cannot compact the log for a peer whose log has diverged", "error", err)
+		if index := n.refusedEntry.Swap(0); index > 0 {
+			if err := n.CompactTo(index); err != nil && ctx.Err() == nil {
+				n.log.Warn("cannot compact the log for a peer that needs a snapshot", "error", err)
 			}
 		}
 		limit := n.cfg.Snapshot.LogBytes

@@ -68,9 +68,11 @@ type Node struct {
 	// raftReady is closed when Raft is set.
 	raftReady chan struct{}
 	preVotes  preVotes
-	// fromStart: a node has refused the log of this one from its first entry on, and needs a
-	// snapshot.
-	fromStart atomic.Bool
+	// refusedEntry is the index of an entry that a peer does not take, or 0. Once the log no longer
+	// has that entry, Raft sends a snapshot.
+	refusedEntry atomic.Uint64
+	// unmeasured is the size of the entries received since roomForAppend measured the disk.
+	unmeasured atomic.Int64
 	// notify is what raft says of leadership; see WatchLeadership.
 	notify     chan bool
 	leadership leadership
@@ -117,6 +119,7 @@ func Open(cfg Config) (_ *Node, err error) {
 	o.Election = cfg.Profile.Heartbeat
 	o.Serving = n.participates
 	o.BeforePreVote = n.beforePreVote
+	o.Room = n.roomForAppend
 	o.Logger = n.log
 	o.Clock = cfg.Clock
 	o.Refuse = cfg.StorageFailure

@@ -86,8 +86,8 @@ var durabilityMutants = []Mutant{
 			},
 			{
 				File: "transport/coalesce.go",
-				Old:  `	if !s.t.start(func() { receiveAppends(stream, from, s.t.opts.Guard, in) }) {`,
-				New:  `	if !s.t.start(func() { receiveAppends(stream, from, s.t.opts.Guard, in, []byte(s.t.opts.ID)) }) {`,
+				Old:  `	if !s.t.start(func() { s.t.receiveAppends(stream, from, in) }) {`,
+				New:  `	if !s.t.start(func() { s.t.receiveAppends(stream, from, in, []byte(s.t.opts.ID)) }) {`,
 			},
 			{
 				File: "transport/coalesce.go",
