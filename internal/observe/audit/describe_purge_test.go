@@ -22,11 +22,13 @@ func TestDescribe_KeepsSelectorsWhole(t *testing.T) {
 	long := "a=" + strings.Repeat("x", 200)
 	for want, req := range map[string]*pb.PurgeSessionsRequest{
 		"selectors=2 selector=user=42 selector=t=a,user=43": {AnyOf: anyOf("user=42", "t=a,user=43")},
-		"group=g selector=t=a,user=43 dry_run=true":         {Group: "g", Selector: []string{"t=a", "user=43"}, DryRun: true},
-		`selector="\"a=1,b=2\",c=3"`:                        {Selector: []string{"a=1,b=2", "c=3"}},
-		"selector=" + long:                                  {Selector: []string{long}},
-		"omitted=1":                                         {Selector: []string{"t=a", long, long}},
-		"erase_deleted=true":                                {EraseDeleted: true},
+		"group=g selector=t=a,user=43 dry_run=true": {
+			Group: "g", Selector: []string{"t=a", "user=43"}, DryRun: true,
+		},
+		`selector="\"a=1,b=2\",c=3"`: {Selector: []string{"a=1,b=2", "c=3"}},
+		"selector=" + long:           {Selector: []string{long}},
+		"omitted=1":                  {Selector: []string{"t=a", long, long}},
+		"erase_deleted=true":         {EraseDeleted: true},
 	} {
 		if got := describe(req); got != want {
 			t.Errorf("got %q, want %q", got, want)
