@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/proc"
+	"github.com/hastate/hastate/internal/fleet/provision"
 	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/security/pki"
 )
@@ -45,6 +46,7 @@ var alertFaults = []struct {
 		func(f *watchedFleet) { f.freezeHosts(1) },
 		[]string{"MemberDown", "ScrapeFailing", "NoFailureTolerance"},
 	},
+	{"diverged node", (*watchedFleet).markDiverged, []string{"StateDiverged"}},
 	{"two hosts lost", func(f *watchedFleet) { f.freezeHosts(2) }, []string{"NoLeader"}},
 	{"all hosts lost", func(f *watchedFleet) { f.freezeHosts(3) }, []string{"ClusterDown"}},
 
@@ -232,6 +234,14 @@ func (f *watchedFleet) dropBackupSettings() {
 		return regexp.MustCompile(`(?m)^backup:\n(  .*\n)+`).ReplaceAll(config, nil)
 	})
 	f.restartAsLeader(f.hosts[0])
+}
+
+// markDiverged restarts a node as one that has found its state to differ.
+func (f *watchedFleet) markDiverged() {
+	id := f.hosts[0]
+	dataDir := filepath.Join(f.dir, provision.LocalDataDir, "nodes", id)
+	write("diverged.json", `{"evidence": "its state differs"}`)(f.t, dataDir)
+	hit(f.t, f.nodePids(id)[0], syscall.SIGKILL)
 }
 
 // restartAsLeader kills a node, which `hactl up` starts again, and makes it the leader.
