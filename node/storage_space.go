@@ -124,9 +124,14 @@ func (n *Node) spaceProblems() (problems []problem.Problem) {
 			voter.ID, voter.Available()>>20, voter.Reserve()>>20+1).
 			Fix("%s", advice))
 	} else if voter, refused := n.diskGuard.Refused(); refused {
-		problems = append(problems, problem.New(problem.StoreFull, problem.Subject{Node: voter.ID},
+		problems = append(problems, problem.New(
+			problem.StoreFull,
+			problem.Subject{Node: voter.ID},
 			"writes that grow the store were refused just now: voter %s has %d MiB of disk space free, and must keep %d",
-			voter.ID, voter.Available()>>20, voter.Reserve()>>20+1).
+			voter.ID,
+			voter.Available()>>20,
+			voter.Reserve()>>20+1,
+		).
 			Fix("%s", spaceAdvice(voter.Space)))
 	}
 

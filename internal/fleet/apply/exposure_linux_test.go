@@ -37,7 +37,8 @@ func TestOpenPort_FailsARunAndRefusesAnUpgrade(t *testing.T) {
 			found := &findings{fatal: map[string]bool{}}
 			r.checkOpenPorts(found)
 			err := r.openPortError()
-			if (len(found.fatal) > 0) != c.refused || strings.Contains(fmt.Sprint(err), "allow_exposed: true") != c.fails {
+			if (len(found.fatal) > 0) != c.refused ||
+				strings.Contains(fmt.Sprint(err), "allow_exposed: true") != c.fails {
 				t.Errorf("%s: before the run %v, and after it %v", c.name, found.fatal, err)
 			}
 		}

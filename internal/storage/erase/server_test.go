@@ -29,6 +29,7 @@ type store struct {
 }
 
 func newStore(t *testing.T) *store {
+	t.Helper()
 	s := &store{t: t, path: filepath.Join(t.TempDir(), "state.db"), proposals: 1000}
 	s.open()
 	t.Cleanup(func() { _ = s.m.Close() })

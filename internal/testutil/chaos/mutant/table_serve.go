@@ -101,8 +101,8 @@ var onceMutants = []Mutant{
 			"two at the same offset both succeed, one behind the other.",
 		Changes: []Change{{
 			File: "internal/state/sessions.go",
-			Old: `	if c.GetOffset() != end || changesNothing {`,
-			New: `	if changesNothing {`,
+			Old:  `	if c.GetOffset() != end || changesNothing {`,
+			New:  `	if changesNothing {`,
 		}},
 		Guarantee: "G5",
 		Check:     Linearizability,
