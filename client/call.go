@@ -240,6 +240,12 @@ func queueFull(err error) bool {
 	return errors.As(err, &limit) && strings.Contains(limit.Limit, "_queue_")
 }
 
+// storeFull tells a write for which the voters' disks have no room.
+func storeFull(err error) bool {
+	limit, ok := errors.AsType[*hastate.LimitError](err)
+	return ok && limit.Limit == hastate.LimitStoreBytes
+}
+
 // passing tells an error of one endpoint, or of a moment, from an answer.
 func passing(err error) bool {
 	if err == nil {

@@ -66,6 +66,9 @@ func (w *writer) answer(it *item, r *pb.PipelineResult) error {
 		it.maybe = it.maybeBefore
 		w.again(it)
 		return err
+	case earlier && storeFull(err):
+		// That may last, so the caller must learn of it now.
+		w.finish(it, outcome{err: &hastate.OutcomeUnknownError{Reason: err.Error()}})
 	case queueFull(err), earlier && errors.Is(err, hastate.ErrLimit):
 		// Refused before anybody knew whether an earlier attempt is applied.
 		it.maybe = it.maybeBefore

@@ -103,6 +103,7 @@ func TestWriter_KnowsWhatMayHaveBeenApplied(t *testing.T) {
 // operation?
 func TestWriter_RefusalAfterALostAnswer(t *testing.T) {
 	limit := &hastate.LimitError{Limit: "bytes of the session value", Maximum: 1, Actual: 2}
+	full := &hastate.LimitError{Limit: hastate.LimitStoreBytes, Maximum: 1, Actual: 2}
 	conflict := &hastate.ConflictError{Key: "g/x"}
 	for name, tc := range map[string]struct {
 		err     error
@@ -111,6 +112,7 @@ func TestWriter_RefusalAfterALostAnswer(t *testing.T) {
 	}{
 		"the limit that the first met": {limit, true, hastate.ErrLimit},
 		"a limit of this attempt":      {limit, false, nil},
+		"a full store":                 {full, false, hastate.ErrOutcomeUnknown},
 		"what the first was told":      {conflict, true, hastate.ErrConflict},
 		"never valid":                  {hastate.ErrInvalid, true, hastate.ErrInvalid},
 		"this attempt is not valid":    {hastate.ErrInvalid, false, hastate.ErrOutcomeUnknown},

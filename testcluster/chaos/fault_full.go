@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/hastate/hastate"
@@ -106,7 +107,8 @@ func changeFillers(ctx context.Context, sessions *client.Sessions, first int, op
 func writeUntilRefused(ctx context.Context, sessions *client.Sessions) (int, error) {
 	for first := 0; first < maxFillers; first += fillerBatch {
 		err := changeFillers(ctx, sessions, first, putFiller)
-		if limit, ok := errors.AsType[*hastate.LimitError](err); ok && limit.Limit == hastate.LimitStoreBytes {
+		// The outcome of a write that the client had to send again is unknown, with this cause.
+		if err != nil && strings.Contains(err.Error(), hastate.LimitStoreBytes) {
 			return first + fillerBatch, nil
 		}
 		if err != nil {
