@@ -157,10 +157,11 @@ func (f *File) apply(content []byte) error {
 			short = append(short, l.number)
 		}
 	}
-	// Beside real keys, a short one is rather a remark, such as "ci: revoked".
-	if len(short) > 0 && len(short) < len(lines)-len(notes) {
-		return fmt.Errorf("%s, line %d: a key of fewer than %d characters can be guessed: "+
-			"use one from 'openssl rand -hex 24', or put # before a remark", f.path, short[0], minKeyLength)
+	// Beside real keys, a word is rather a remark, such as "ci: revoked".
+	word := slices.IndexFunc(lines, line.isWord)
+	if word >= 0 && len(short) < len(lines)-len(notes) {
+		return fmt.Errorf("%s, line %d: a key that is a short word can be guessed: "+
+			"use one from 'openssl rand -hex 24', or put # before a remark", f.path, lines[word].number)
 	}
 	warnings := slices.Concat(
 		f.warning(notes,

@@ -76,6 +76,9 @@ func TestOpen_NotesAndShortKeys(t *testing.T) {
 			t.Errorf("%q: name %q, warnings %q", content, f.Name("secret"), w)
 		}
 	}
+	if f, err := Open(write(t, path, "web: "+key+"\nci: key-of-ci-91c2")); err != nil || len(f.Warnings()) != 1 {
+		t.Errorf("a short key beside a long one: %v", err)
+	}
 	for _, key := range []string{key, "Xk29fjq0Lm", "sk-1234", "correcthorsebatterystaple"} {
 		if f, err := Open(write(t, path, "owner: "+key)); err != nil || f.Name(key) != "owner" {
 			t.Errorf("the key %s with the name of a note: %v", key, err)

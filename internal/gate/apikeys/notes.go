@@ -58,6 +58,12 @@ func (l line) isNote(beforeKeys, clearKeys, longKeys bool) bool {
 	return !l.isClear() && clearKeys && prose.MatchString(l.key) && (beforeKeys || unicode.IsUpper([]rune(l.name)[0]))
 }
 
+// isWord reports whether a line would make a key of a short word.
+func (l line) isWord() bool {
+	isNoLetter := func(r rune) bool { return !unicode.IsLetter(r) }
+	return !l.note && len(l.key) < minKeyLength && !strings.ContainsFunc(l.key, isNoLetter)
+}
+
 // isClear reports whether a line has more than two short words and a space.
 func (l line) isClear() bool {
 	return len(l.key) >= minKeyLength || strings.TrimSpace(l.separator) != ""
