@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/testutil/gatetest"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 func TestKeys_RefusedSocketGetsACloseFrame(t *testing.T) {
@@ -25,7 +26,7 @@ func TestKeys_RefusedSocketGetsACloseFrame(t *testing.T) {
 			defer conn.Close()
 			fmt.Fprint(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
 			fmt.Fprint(conn, frame[:sent])
-			<-time.After(time.Second)
+			wait.Elapse(time.Second)
 			fmt.Fprint(conn, frame[sent:]+frame)
 		}
 		eachEntry(t, server, func(f *fleet) {
