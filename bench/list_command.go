@@ -185,6 +185,8 @@ func (p listPlan) list(cmd *exec.Cmd, path string) (cost listCost, err error) {
 // peakMB follows the high-water mark of a process until it ends. The one in its resource usage would
 // include that of this process, which has forked it.
 func peakMB(pid int) (peak float64) {
+	tick := time.NewTicker(5 * time.Millisecond)
+	defer tick.Stop()
 	for {
 		status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid)) // the field is missing then
 		_, field, _ := bytes.Cut(status, []byte("VmHWM:"))
@@ -193,6 +195,6 @@ func peakMB(pid int) (peak float64) {
 			return peak
 		}
 		peak = kib * 1024 / 1e6
-		time.Sleep(5 * time.Millisecond)
+		<-tick.C
 	}
 }

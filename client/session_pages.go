@@ -25,15 +25,18 @@ type ListOptions struct {
 	// KeysOnly leaves out the values.
 	KeysOnly bool
 	Level    pb.ReadLevel
-	// Labels selects the sessions that have all of them.
-	Labels map[string]string
 }
 
 // List returns sessions in order of id, a page at a time. The first error ends
 // it. Each page gets DefaultTimeout if ctx has no deadline.
 func (s *Sessions) List(ctx context.Context, o ListOptions) iter.Seq2[*pb.Session, error] {
+	return s.Find(ctx, nil, o)
+}
+
+// Find is List for the sessions that have all of the labels.
+func (s *Sessions) Find(ctx context.Context, labels map[string]string, o ListOptions) iter.Seq2[*pb.Session, error] {
 	ask := func(ctx context.Context, service pb.SessionServiceClient, token string) (sessionPage, error) {
-		if len(o.Labels) == 0 {
+		if len(labels) == 0 {
 			return service.List(ctx, &pb.ListRequest{
 				Group: s.group, Prefix: o.Prefix, KeysOnly: o.KeysOnly, Level: o.Level,
 				PageSize: o.PageSize, PageToken: token,
@@ -41,11 +44,11 @@ func (s *Sessions) List(ctx context.Context, o ListOptions) iter.Seq2[*pb.Sessio
 		}
 		return service.Find(ctx, &pb.FindRequest{
 			Group: s.group, Prefix: o.Prefix, KeysOnly: o.KeysOnly, Level: o.Level,
-			PageSize: o.PageSize, PageToken: token, Labels: o.Labels,
+			PageSize: o.PageSize, PageToken: token, Labels: labels,
 		})
 	}
 	return func(yield func(*pb.Session, error) bool) {
-		if err := s.checkSelection(o.Prefix, o.Labels); err != nil {
+		if err := s.checkSelection(o.Prefix, labels); err != nil {
 			yield(nil, err)
 			return
 		}

@@ -109,7 +109,7 @@ func TestSessions_CountFindDeleteAndQuota(t *testing.T) {
 		}
 		ann := map[string]string{"user": "ann"}
 		var ids []string
-		for s, err := range sessions.List(within(t), client.ListOptions{Labels: ann, PageSize: 1}) {
+		for s, err := range sessions.Find(within(t), ann, client.ListOptions{PageSize: 1}) {
 			ids = append(ids, fmt.Sprint(s.GetId(), " ", err))
 		}
 		count, err := sessions.Count(within(t), client.CountOptions{Prefix: "a/", Labels: ann})

@@ -46,7 +46,7 @@ func (u *upgrade) checkMixedSessionCalls(old *host) {
 		}
 	}
 
-	for s, err := range onlyOld.List(ctx, client.ListOptions{Labels: ann}) {
+	for s, err := range onlyOld.Find(ctx, ann, client.ListOptions{}) {
 		if err == nil || !strings.Contains(err.Error(), "upgrade the nodes") {
 			t.Errorf("a list by label at the old node: %v, %v", s, err)
 		}
