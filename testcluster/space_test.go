@@ -26,7 +26,7 @@ import (
 
 const smallDiskMiB, sessionBytes = 128, 50_000
 
-// onSmallDisks gives these nodes a small file system each. Their data directory is a folder of it.
+// onSmallDisks gives these nodes a small file system each. Their data directory is inside it.
 func onSmallDisks(t *testing.T, ids ...string) Options {
 	t.Helper()
 	disks := map[string]string{}

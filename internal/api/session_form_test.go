@@ -98,7 +98,7 @@ func TestWatchAppends_AddUpToTheValues(t *testing.T) {
 		for range 5 {
 			s.write(ctx)
 		}
-		if round%20 == 0 { // resume, or every other time begin anew
+		if round%20 == 0 { // resume, or every other time start over
 			if round%40 == 0 {
 				after = 0
 			}

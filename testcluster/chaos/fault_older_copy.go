@@ -101,7 +101,7 @@ func olderCopy(ctx context.Context, s *stage, d *draw) (broken, error) {
 	if err != nil {
 		return b, err
 	}
-	defer func() { _ = os.RemoveAll(copies) }() // what is left goes with the folder of the run
+	defer func() { _ = os.RemoveAll(copies) }() // what is left goes with the directory of the run
 	for _, h := range reverted {
 		if err := copyData(filepath.Join(copies, h.NodeID()), h.DataDir()); err != nil {
 			return b, err

@@ -244,7 +244,8 @@ func (g *Guard) Refusing() (Voter, bool) {
 // Refused returns the voter with the least room, if it is still low on space and a write was refused
 // just now. At its limit, a store alternates between refusing writes and reclaiming a little space.
 func (g *Guard) Refused() (Voter, bool) {
-	verdict, refused := g.verdict.Load(), g.refused.Load()
+	verdict := g.verdict.Load()
+	refused := g.refused.Load()
 	if verdict == nil || verdict.level == datadir.Ample || refused == nil || time.Since(*refused) > rememberFor {
 		return Voter{}, false
 	}

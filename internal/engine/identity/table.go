@@ -108,7 +108,7 @@ func (t *Table) store(node string, next greeting) {
 	}
 }
 
-// publish compares the servers anew. It needs mu.
+// publish compares the servers again. It needs mu.
 func (t *Table) publish() {
 	byGroup := map[string]map[string]Identity{}
 	for node, said := range t.nodes {

@@ -55,7 +55,7 @@ func (f *fleet) followModels(ctx context.Context, nodes []node) error {
 	if err != nil {
 		return err
 	}
-	defer func() { _ = c.Close() }() // no write is under way
+	defer func() { _ = c.Close() }() // no write is in progress
 
 	var failed error
 	for _, group := range slices.Sorted(maps.Keys(before)) {

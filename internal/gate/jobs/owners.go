@@ -84,7 +84,8 @@ func (o *Owners) note(group, id, name string) {
 	if o.records >= generation {
 		err = o.rotate()
 	}
-	job, owner := digestOf(group, id), digestOf(name)
+	job := digestOf(group, id)
+	owner := digestOf(name)
 	o.current[job] = owner
 	o.records++
 	if err := errors.Join(err, o.write(slices.Concat(job[:], owner[:]))); err != nil {

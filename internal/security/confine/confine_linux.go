@@ -17,7 +17,7 @@ func HideProcess() {
 }
 
 // Thread keeps the calling thread, and all that it starts, from reading any other process's
-// environment, memory and open files. The thread must stay locked for good.
+// environment, memory and open files. The thread must never be unlocked.
 //
 // It does so with a Landlock domain that allows all access to files. Such a domain forbids mounts,
 // and needs no_new_privs. So Thread does nothing outside a sandbox that already has both limits, as
