@@ -85,6 +85,7 @@ func (n *Node) measureSpace(ctx context.Context, id string) (datadir.Space, erro
 		Log:    reply.GetLogBytes(),
 		State:  reply.GetStateBytes(),
 		Margin: reply.GetMarginBytes(),
+		Stuck:  reply.GetStuck(),
 	}, err
 }
 
@@ -108,6 +109,7 @@ func (s spaceServer) MeasureSpace(
 		LogBytes:    space.Log,
 		StateBytes:  space.State,
 		MarginBytes: space.Margin,
+		Stuck:       space.Stuck,
 	}, nil
 }
 

@@ -3637,7 +3637,9 @@ type MeasureSpaceResponse struct {
 	// The size of the state.
 	StateBytes int64 `protobuf:"varint,3,opt,name=state_bytes,json=stateBytes,proto3" json:"state_bytes,omitempty"`
 	// What the node needs for leases, deletes and purges.
-	MarginBytes   int64 `protobuf:"varint,4,opt,name=margin_bytes,json=marginBytes,proto3" json:"margin_bytes,omitempty"`
+	MarginBytes int64 `protobuf:"varint,4,opt,name=margin_bytes,json=marginBytes,proto3" json:"margin_bytes,omitempty"`
+	// The node has no room for the snapshot that it needs to catch up.
+	Stuck         bool `protobuf:"varint,5,opt,name=stuck,proto3" json:"stuck,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3698,6 +3700,13 @@ func (x *MeasureSpaceResponse) GetMarginBytes() int64 {
 		return x.MarginBytes
 	}
 	return 0
+}
+
+func (x *MeasureSpaceResponse) GetStuck() bool {
+	if x != nil {
+		return x.Stuck
+	}
+	return false
 }
 
 type ForwardRequest_Item struct {
@@ -4156,14 +4165,15 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\fqueued_group\x18\x04 \x01(\tH\x00R\vqueuedGroupB\b\n" +
 	"\x06report\"\x16\n" +
 	"\x14ReportHealthResponse\"\x15\n" +
-	"\x13MeasureSpaceRequest\"\x96\x01\n" +
+	"\x13MeasureSpaceRequest\"\xac\x01\n" +
 	"\x14MeasureSpaceResponse\x12\x1d\n" +
 	"\n" +
 	"free_bytes\x18\x01 \x01(\x03R\tfreeBytes\x12\x1b\n" +
 	"\tlog_bytes\x18\x02 \x01(\x03R\blogBytes\x12\x1f\n" +
 	"\vstate_bytes\x18\x03 \x01(\x03R\n" +
 	"stateBytes\x12!\n" +
-	"\fmargin_bytes\x18\x04 \x01(\x03R\vmarginBytes*\xec\x01\n" +
+	"\fmargin_bytes\x18\x04 \x01(\x03R\vmarginBytes\x12\x14\n" +
+	"\x05stuck\x18\x05 \x01(\bR\x05stuck*\xec\x01\n" +
 	"\vRaftLogType\x12\x1d\n" +
 	"\x19RAFT_LOG_TYPE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15RAFT_LOG_TYPE_COMMAND\x10\x01\x12\x16\n" +

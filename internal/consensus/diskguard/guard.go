@@ -8,8 +8,8 @@
 //
 // The voter with the least room decides, because a voter that data has filled is a lost vote.
 // One that is down counts by its last measurement, so that it can return. Replicas do not count.
-// Neither does a minority of voters whose disks another program has filled: the cluster outlives
-// them like any failed host.
+// Neither does a minority of voters that cannot catch up, or whose disks another program has filled:
+// the cluster outlives them like any failed host.
 package diskguard
 
 import (
@@ -73,6 +73,9 @@ type Voter struct {
 	// Silent means that the voter did not respond in the last round. Space is then an estimate.
 	Silent bool
 }
+
+// hasFailed reports whether the vote is lost even if the store stops growing.
+func (v Voter) hasFailed() bool { return v.Stuck || v.Level() == datadir.Exhausted }
 
 // verdict is the result of one round.
 type verdict struct {
@@ -155,9 +158,9 @@ func decide(known map[string]Voter, self string, voters int, spent int64) *verdi
 	}
 	slices.SortFunc(all, byRoom)
 
-	working := slices.DeleteFunc(slices.Clone(all), func(v Voter) bool { return v.Level() == datadir.Exhausted })
-	exhausted := len(all) - len(working)
-	if voters-exhausted > voters/2 {
+	working := slices.DeleteFunc(slices.Clone(all), Voter.hasFailed)
+	failed := len(all) - len(working)
+	if voters-failed > voters/2 {
 		all = working
 	}
 	if len(all) == 0 {

@@ -25,6 +25,7 @@ var (
 	ample     = datadir.Space{Free: 900 * mib, State: 50 * mib, Margin: 50 * mib}
 	short     = datadir.Space{Free: 120 * mib, State: 50 * mib, Margin: 50 * mib}
 	exhausted = datadir.Space{State: 50 * mib, Margin: 50 * mib}
+	stuck     = datadir.Space{Free: 60 * mib, State: 20 * mib, Margin: 50 * mib, Stuck: true}
 )
 
 // stored has the session "old" of 1,000 bytes, and version "1" of each model.
@@ -133,6 +134,8 @@ func TestGuard_WhichVoterDecides(t *testing.T) {
 		"one was filled":              {disks: disks{"a": ample, "b": exhausted, "c": ample}},
 		"two were filled":             {disks: disks{"a": ample, "b": exhausted, "c": exhausted}, refusedBy: "b"},
 		"one was filled, one short":   {disks: disks{"a": ample, "b": exhausted, "c": short}, refusedBy: "c"},
+		"one cannot catch up":         {disks: disks{"a": ample, "b": stuck, "c": ample}},
+		"two cannot catch up":         {disks: disks{"a": ample, "b": stuck, "c": stuck}, refusedBy: "b"},
 		"two do not report":           {disks: disks{"a": ample}},
 		"two do not report, one full": {disks: disks{"a": short}, refusedBy: "a"},
 	} {

@@ -15,6 +15,8 @@ type Space struct {
 	State int64
 	// Margin is what the node needs for leases, deletes and purges.
 	Margin int64
+	// Stuck means that the node has no room for the snapshot that it needs to catch up.
+	Stuck bool
 }
 
 // Level says how much of its reserve a disk has left.

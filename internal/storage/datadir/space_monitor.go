@@ -72,6 +72,7 @@ func (m *SpaceMonitor) measure() (Space, error) {
 		return Space{}, err
 	}
 	space := Space{State: usage.File + usage.Unflushed, Margin: disk.margin()}
+	_, space.Stuck = m.dir.NeededToCatchUp()
 	// A quota does not show in the free space, and compaction needs writes to succeed.
 	if !fsutil.IsFull(m.dir.Retry.Failure()) {
 		space.Free = max(0, disk.free-usage.Unflushed)
