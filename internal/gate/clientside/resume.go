@@ -355,10 +355,12 @@ func (r *resumable) accountMemory(outgoing int) {
 	}
 	r.kept = kept
 
-	// A stream that grows while the buffer is full gives up resumption, unless it is still small.
+	// Request bodies can fill the buffer to its last byte, so running streams have an eighth more.
+	// One that grows beyond that gives up resumption, unless it is still small.
 	cfg := r.gate.cfg
+	limit := cfg.Limits.KeptBytes + cfg.Limits.KeptBytes/8
 	total := cfg.Kept.Add(growth)
-	if total > cfg.Limits.KeptBytes && growth > 0 && kept > buffer.FreeReservation {
+	if total > limit && growth > 0 && kept > buffer.FreeReservation {
 		r.splicer.Release()
 	}
 }

@@ -216,6 +216,39 @@ func TestResume_Unanswered(t *testing.T) {
 	})
 }
 
+func TestResume_WhileOtherRequestsFillTheBuffer(t *testing.T) {
+	const budget = 8 << 20
+	const event = `data: {"id":"a","created":1,"choices":[{"index":0,"delta":{"content":%q},"finish_reason":%s}]}` + "\n\n"
+	lost := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "text/event-stream")
+		for range 20 {
+			_, _ = fmt.Fprintf(w, event, strings.Repeat("word ", 1000), "null")
+		}
+		_ = http.NewResponseController(w).Flush()
+		<-r.Context().Done()
+	})
+	for others, want := range map[int64]string{budget: "resumed 1", 2 * budget: "refused 1"} {
+		synctest.Test(t, func(t *testing.T) {
+			w := gatetest.NewWorld(t)
+			old := w.Add("n1", lost, gatetest.WithResume(resume.Any), func(c *proxy.Config) {
+				c.Limits.KeptBytes = budget
+			})
+			next := w.Add("n2", gatetest.NewHalfway(t, 0))
+			w.Serve(old, 7)
+			old.Shared.Kept.Add(others)
+			defer old.Shared.Kept.Add(-others)
+
+			_, err := gatetest.Interrupted(t, old, gatetest.ChatPath, gatetest.Completion(gatetest.ChatPath, ""), func() {
+				synctest.Wait()
+				w.Serve(next, 9)
+			})
+			if got := resumes(old); got != want {
+				t.Errorf("beside %d bytes: %q, want %q; the stream ended with %v", others, got, want, err)
+			}
+		})
+	}
+}
+
 // A text that is too long to be kept is not counted among what is.
 func TestResume_LongText(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
