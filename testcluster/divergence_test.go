@@ -263,6 +263,20 @@ func TestDivergence_FoundRegularly(t *testing.T) {
 	})
 }
 
+func TestDivergence_RepairWaitsForAMemberThatHasJustStarted(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := New(t, Options{NoInstances: true})
+		lone, _, _ := splitHistory(t, c, 0)
+		lone.Start()
+		wantDiverged(t, c, lone, "(leader ")
+		lone.Stop()
+		wait.Elapse(20 * time.Second) // the leader's connection backs off
+		lone.Start()
+		repair(t, c, lone, true)
+	})
+}
+
 func TestDivergence_ATieAccusesNobody(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -5,14 +5,20 @@ package divergence
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/hashicorp/raft"
+	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/storage/datadir"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
+
+// connectTimeout is how long a repair waits for a member. One that has just started may be reported
+// as diverged before the leader has connected to it again.
+const connectTimeout = 3 * time.Second
 
 // Repairer is the leader's part in a repair.
 type Repairer struct {
@@ -28,6 +34,8 @@ type Repairer struct {
 func (r Repairer) RepairMember(ctx context.Context, req *pb.RepairMemberRequest) (*pb.RepairMemberResponse, error) {
 	id := req.GetNodeId()
 	voter, err := r.Readmit(ctx, id, func() error {
+		ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+		defer cancel()
 		_, err := r.reset(ctx, id, &peerpb.ResetStateRequest{Discard: req.GetDiscard(), DryRun: true})
 		return err
 	})
@@ -51,7 +59,7 @@ func (r Repairer) reset(
 	}
 	conn, err := r.Conn(raft.ServerID(id))
 	if err == nil {
-		resp, err = peerpb.NewDivergenceServiceClient(conn).ResetState(ctx, req)
+		resp, err = peerpb.NewDivergenceServiceClient(conn).ResetState(ctx, req, grpc.WaitForReady(req.GetDryRun()))
 	}
 	if err != nil {
 		// Its own code, such as UNAVAILABLE, would be taken for the leader's.
