@@ -8,11 +8,13 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"time"
 
 	bolt "go.etcd.io/bbolt"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate/internal/base/fsutil"
+	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/state"
 )
 
@@ -128,11 +130,16 @@ func (m *Machine) rewriteFile(ctx context.Context) error {
 	m.restores++ // an erasure of the old file starts over
 	m.mu.Unlock()
 
-	// Closing waits for the streams of the old file.
-	m.tasks.Go(func() {
-		if err := errors.Join(old.Close(), oldStreamed.Close()); err != nil {
-			m.opts.Logger.Warn("cannot close the replaced state file", "error", err)
-		}
-	})
+	m.tasks.Go(func() { m.closeReplaced(old, oldStreamed) })
 	return err
+}
+
+// closeReplaced closes a former state file once its streams have ended. Close would wait for them
+// too, but would block each reader meanwhile that has only just missed the change.
+func (m *Machine) closeReplaced(old *bolt.DB, streamed *os.File) {
+	const interval = 100 * time.Millisecond
+	_ = retry.Poll(m.ctx, interval, func() bool { return old.Stats().OpenTxN == 0 }) // or the Machine closes
+	if err := errors.Join(old.Close(), streamed.Close()); err != nil {
+		m.opts.Logger.Warn("cannot close the replaced state file", "error", err)
+	}
 }

@@ -205,12 +205,7 @@ func (m *Machine) replace(db *bolt.DB, found contents, h *pb.ArchiveHeader, temp
 	m.changed.wake()
 	m.changedIn.wakeAll()
 	m.progress.wake()
-	// Streams of the old state may still be under way: closing waits for them.
-	m.tasks.Go(func() {
-		if err := errors.Join(old.Close(), oldStreamed.Close()); err != nil {
-			m.opts.Logger.Warn("cannot close the replaced state file", "error", err)
-		}
-	})
+	m.tasks.Go(func() { m.closeReplaced(old, oldStreamed) })
 	return nil
 }
 

@@ -94,10 +94,13 @@ func wantDiverged(t *testing.T, c *Cluster, m *Member, evidence string) {
 	}
 	wantSound(t, c.Others(m)...)
 	cluster := pb.NewClusterServiceClient(dial(t, c.WaitLeader(c.Others(m)...)))
-	st, err := cluster.Status(within(t), &pb.StatusRequest{AskOthers: true})
-	if !hasProblem(st, m.ID, "diverged") {
-		t.Errorf("status: %q, %v", st.GetProblems(), err)
-	}
+	wait.Until(t, Patience, func() error { // the leader may have yet to connect to it again
+		st, err := cluster.Status(within(t), &pb.StatusRequest{AskOthers: true})
+		if err == nil && !hasProblem(st, m.ID, "diverged") {
+			return fmt.Errorf("status: %q", st.GetProblems())
+		}
+		return err
+	})
 }
 
 func wantSound(t *testing.T, members ...*Member) {
