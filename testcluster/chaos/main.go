@@ -29,7 +29,7 @@ import (
 // checks are the names that a violation can have: docs/testing/chaos.md says what they mean.
 var checks = []string{
 	mutant.Linearizability, mutant.OnePrimary, mutant.ExactlyOnce, mutant.Watch, mutant.Convergence, mutant.Promotion,
-	mutant.History,
+	mutant.History, mutant.SameState,
 	mutant.FalseFailover, mutant.Durability, mutant.Availability, "one-leader", "exit", "operator", "leak", "proof",
 	mutant.Stream, mutant.Fence, mutant.Restart, "report",
 }
