@@ -19,6 +19,7 @@ import (
 	"github.com/hastate/hastate/internal/primary/rollout"
 	"github.com/hastate/hastate/internal/primary/spare"
 	"github.com/hastate/hastate/internal/state/cause"
+	"github.com/hastate/hastate/internal/status/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -117,6 +118,9 @@ func (c *Coordinator) viewRollout(ctx context.Context, r *pb.Rollout, seen *memo
 			cand = election.Candidate{NodeID: i.GetNodeId(), Tags: i.GetTags()}
 		}
 		v.Instances = append(v.Instances, cand)
+		if condition.Of(i).AnswersWrongly() && i.GetModel().GetDigest() == cand.ModelDigest {
+			v.Wrong = append(v.Wrong, i.GetNodeId())
+		}
 	}
 	if standby, needed := spare.ForRollout(g, r, records); needed {
 		v.Instances = append(v.Instances, standby)

@@ -53,6 +53,8 @@ type View struct {
 	// Died are the nodes whose instance has gone down while the node itself went on: no host was
 	// started anew.
 	Died []string
+	// Wrong are the nodes whose health checks have ejected their instance for errors or wrong answers.
+	Wrong []string
 	// Tried are the nodes that did not take over on this way back, although they were to.
 	Tried []string
 	// Last is the node that the leader's newest step was about, empty if there is none.
@@ -175,6 +177,11 @@ func (l *look) broken() string {
 	}
 	if why := l.tooManyErrors(); why != "" {
 		return why
+	}
+	for _, c := range l.Instances {
+		if c.ModelDigest == l.goal && slices.Contains(l.Wrong, c.NodeID) {
+			return because(c.NodeID+" is ejected with the new version", c.Reason)
+		}
 	}
 	for _, c := range l.standbys {
 		if l.inHand(c) && c.State == pb.InstanceState_INSTANCE_STATE_FAILED { // DOWN may be a restart with the model

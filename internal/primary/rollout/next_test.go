@@ -13,6 +13,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/primary/rollout"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -205,6 +206,20 @@ func TestNext_DiesWhileBaking(t *testing.T) {
 	w.servers["n2"].host = false
 	if d, _ := w.step(); d.Step != rollout.GoBack || !strings.Contains(d.Reason, "n2") {
 		t.Fatalf("%v", d)
+	}
+}
+
+func TestNext_EjectedWithTheNewVersion(t *testing.T) {
+	const passed = pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_PASSED
+	newer := election.Candidate{State: stateReady, ModelDigest: newDigest, Reason: "a canary failed"}
+	old := election.Candidate{State: stateReady, ModelDigest: oldDigest}
+	for ejected, goesBack := range map[string]bool{"n2": true, "n3": false} {
+		v := view(running, newer, old, passed)
+		v.InStep = 30 * time.Second // the bake time is over
+		v.Wrong = []string{ejected}
+		if d := rollout.Next(v); (d.Step == rollout.GoBack) != goesBack {
+			t.Errorf("with %s ejected: %v", ejected, d)
+		}
 	}
 }
 

@@ -69,6 +69,9 @@ func (c Code) Ejects() bool {
 	}
 }
 
+// AnswersWrongly reports whether a canary has shown that the server gives errors or wrong answers.
+func (c Code) AnswersWrongly() bool { return c == Errors || c == WrongAnswers || c == StillWrong }
+
 // Field returns the code as the value of a message's optional field.
 func (c Code) Field() *string {
 	value := string(c)
