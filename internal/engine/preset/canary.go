@@ -4,6 +4,7 @@ package preset
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -48,6 +49,15 @@ func (a *answer) unfit() bool {
 		return a.mentions("restricted") // Triton wants a header of the operator's choice, not an API key
 	}
 	return a.missing() || a.encoderOnly()
+}
+
+// takeStatusFromBody corrects a success that is an error, as vLLM 0.13 sends for a route that its model
+// lacks. Such a response has not needed the engine.
+func (a *answer) takeStatusFromBody() {
+	var body struct{ Error struct{ Code int } }
+	if a.ok() && json.Unmarshal(a.body, &body) == nil && body.Error.Code >= http.StatusBadRequest {
+		a.status = body.Error.Code
+	}
 }
 
 // canaryResult classifies the response to a canary, or passes on the error of the request.
@@ -137,6 +147,9 @@ func (c *client) tryRoutes(ctx context.Context, model string) error {
 			route.body["model"] = model
 		}
 		a, err := c.post(ctx, route.path, route.body)
+		if err == nil {
+			a.takeStatusFromBody()
+		}
 		if err = canaryResult(a, err); !errors.Is(err, ErrUnsupported) {
 			if err == nil {
 				c.route.Store(&workingRoute{model, index})

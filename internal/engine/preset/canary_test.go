@@ -76,6 +76,7 @@ func TestCanary_Outcomes(t *testing.T) {
 		},
 		{"no model list", "llamacpp", llamaFake, replies{"GET /models": not(500), completions: ok(`{}`)}, nil},
 		{"reranker", "vllm", vllmFake, replies{"POST /v1/rerank": ok(`{}`)}, nil},
+		{"error in a 200", "vllm", vllmFake, replies{completions: ok(`{"error":{"code":400}}`)}, ErrUnsupported},
 		{"audio", "vllm", vllmFake, nil, ErrUnsupported},
 		{"no model list", "vllm", vllmFake, replies{"GET /v1/models": not(403), completions: ok(`{}`)}, nil},
 		{"scaling", "vllm", vllmFake, replies{"GET /v1/models": vllmScaling, completions: vllmScaling}, ErrBusy},
