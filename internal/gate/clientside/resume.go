@@ -75,6 +75,10 @@ type resumable struct {
 	mu sync.Mutex
 	// active is set while events of the current server may reach the client.
 	active bool
+	// withheld is set if the server has sent an event since the client last got anything.
+	withheld bool
+	// moving is set from the loss of a server until the next one has output for the client.
+	moving bool
 	// splicer records the client's output, and joins the next server's stream to it.
 	splicer *splice.Stream
 	// model identifies the model that generated the client's output.
@@ -251,7 +255,8 @@ func (r *resumable) plannedRecovery(event exchange.Event) attempts.Recovery {
 }
 
 // keepAlive returns events for a client that has waited for a while. If a probe has meanwhile shown
-// that the held output can be continued, that is the output. Otherwise it is a sign of life.
+// that the held output can be continued, that is the output. Otherwise it is a sign of life, but only
+// if the gate causes the silence. The client's timeout must work for a server that is silent itself.
 func (r *resumable) keepAlive() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -261,9 +266,11 @@ func (r *resumable) keepAlive() string {
 	racing := r.call.racing()
 	r.call.mu.Unlock()
 
+	gateIsSilent := r.withheld || r.moving
+	r.withheld = false
 	if r.active && !racing {
 		r.pollProbe()
-		if events := r.splicer.Unblocked(); events != "" {
+		if events := r.splicer.Unblocked(); events != "" || !gateIsSilent {
 			return events
 		}
 	}
@@ -274,6 +281,7 @@ func (r *resumable) setActive(active bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.active = active
+	r.moving = r.moving || !active
 }
 
 // Moved reports whether the stream is leaving its server.
@@ -306,6 +314,8 @@ func (r *resumable) advance(change func() ([]byte, error)) ([]byte, error) {
 	r.pollProbe()
 
 	events, err := change()
+	r.withheld = len(events) == 0
+	r.moving = r.moving && r.withheld
 	fault, isFault := errors.AsType[*splice.FaultError](err)
 	switch {
 	case isFault:

@@ -7,8 +7,12 @@ import (
 	"time"
 )
 
-// keepAliveInterval is below the read timeouts of common clients; that of httpx is 5 s.
-const keepAliveInterval = 3 * time.Second
+const (
+	// keepAliveInterval is below the read timeouts of common clients; that of httpx is 5 s.
+	keepAliveInterval = 3 * time.Second
+	// keepAliveRetry is how often a silent stream is asked again if it has no keep-alive to send.
+	keepAliveRetry = 250 * time.Millisecond
+)
 
 // keepAlive is the timer of a stream that the gate itself may keep silent. It writes to the client
 // directly, because the request's goroutine is then blocked in Read. Stream.mu guards it.
@@ -36,7 +40,7 @@ func (k *keepAlive) stop() {
 }
 
 // StartKeepAlives makes the stream send the result of events whenever it is silent between two
-// events. Later calls do nothing.
+// events. That may be empty. Later calls do nothing.
 func (s *Stream) StartKeepAlives(events func() string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -66,7 +70,12 @@ func (s *Stream) onKeepAliveTimer(events func() string) {
 	if isDue {
 		betweenEvents := s.partSent == 0
 		if s.keepAlive.readerWaits && betweenEvents {
-			s.deliverAll([]byte(events()))
+			sign := events()
+			if sign == "" {
+				s.keepAlive.timer.Reset(keepAliveRetry)
+				return
+			}
+			s.deliverAll([]byte(sign))
 			_ = s.write(s.out[s.outRead:]) // if the client is gone, its request is canceled
 			s.out = nil
 			s.outRead = 0

@@ -4,11 +4,13 @@ package stream_test
 
 import (
 	"bufio"
+	"context"
 	"io"
 	"net/http"
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
@@ -58,4 +60,67 @@ func TestKeepAlive_EventsWithData(t *testing.T) {
 			})
 		})
 	}
+}
+
+// One keep-alive stands for the events that the gate holds back. After that, the server is the silent one.
+func TestKeepAlive_NoneForASilentServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := gatetest.NewWorld(t)
+		n := w.Add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == gatetest.ChatPath {
+				gatetest.Respond(w, r, "text/event-stream", gatetest.RoleChunk+gatetest.ToolChunk)
+				<-r.Context().Done()
+			}
+		}), gatetest.WithResume(resume.Always))
+		w.Serve(n, 7)
+
+		ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
+		defer cancel()
+		req, _ := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+n.Address+gatetest.ChatPath,
+			strings.NewReader(`{"messages":[],"temperature":0}`))
+		res, err := gatetest.Browser(t).Do(req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer res.Body.Close()
+		got, _ := io.ReadAll(res.Body)
+		if count := strings.Count(string(got), "data: "); count != 1 {
+			t.Errorf("the client got %d keep-alives: %s", count, got)
+		}
+	})
+}
+
+func TestKeepAlive_WhileTheNextServerReadsThePrompt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := gatetest.NewWorld(t)
+		sends := func(events string) http.HandlerFunc {
+			return func(w http.ResponseWriter, r *http.Request) {
+				if r.URL.Path == gatetest.ChatPath {
+					gatetest.Respond(w, r, "text/event-stream", events)
+					<-r.Context().Done()
+				}
+			}
+		}
+		old := w.Add("n1", sends(gatetest.TextChunk))
+		next := w.Add("n2", sends(""), gatetest.WithResume(resume.Auto))
+		w.Serve(old, 7)
+
+		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+		defer cancel()
+		req, _ := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+next.Address+gatetest.ChatPath,
+			strings.NewReader(`{"messages":[],"temperature":0}`))
+		res, err := gatetest.Browser(t).Do(req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer res.Body.Close()
+		if _, err := io.ReadFull(res.Body, make([]byte, len(gatetest.TextChunk))); err != nil {
+			t.Fatal(err)
+		}
+		w.Serve(next, 9)
+		got, _ := io.ReadAll(res.Body)
+		if count := strings.Count(string(got), "data: "); count < 5 {
+			t.Errorf("the client got %d keep-alives in 20 s: %s", count, got)
+		}
+	})
 }
