@@ -44,6 +44,8 @@ type BaselineRecord struct {
 	CanaryPassed bool          `json:"canary_passed"`
 	Setup        string        `json:"setup"`
 	TokenTime    time.Duration `json:"token_time_ns"`
+	// LongestAnswered holds for any setup: it says more about the clients' requests than about the server.
+	LongestAnswered time.Duration `json:"longest_answered_ns,omitempty"`
 }
 
 // NewBaselineKeeper returns the record of a baseline.
@@ -53,6 +55,8 @@ func NewBaselineKeeper(key BaselineKey, known tracker.Baseline) BaselineRecord {
 		CanaryPassed: known.CanaryPassed,
 		Setup:        key.digest(),
 		TokenTime:    known.TokenTime,
+
+		LongestAnswered: known.LongestAnswered,
 	}
 }
 
@@ -61,7 +65,7 @@ func (r BaselineRecord) For(key BaselineKey) tracker.Baseline {
 	if r.Model != key.Model {
 		return tracker.Baseline{}
 	}
-	known := tracker.Baseline{CanaryPassed: r.CanaryPassed}
+	known := tracker.Baseline{CanaryPassed: r.CanaryPassed, LongestAnswered: max(r.LongestAnswered, 0)}
 	if r.Setup == key.digest() {
 		known.TokenTime = max(r.TokenTime, 0)
 	}

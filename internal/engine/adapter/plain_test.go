@@ -183,6 +183,10 @@ func TestPlain_HangsWithARequest(t *testing.T) {
 				wait.Elapse(295 * time.Second)
 				w.wantNeverLost(t)
 				wait.Elapse(10 * time.Second)
+				if cfg.Stall.Prefill == 0 { // its client still waits, and nobody has set a limit
+					w.want(t, pb.InstanceState_INSTANCE_STATE_READY, "stalled")
+					return
+				}
 				w.want(t, pb.InstanceState_INSTANCE_STATE_FAILED, "no progress for 5m0s")
 			})
 		})

@@ -32,6 +32,7 @@ func (c Config) trackerConfig() tracker.Config {
 		SmallCache:   !kinds.Of(c.Kind).PagedCache,
 		Gated:        c.Work != nil && c.Fence == FenceGate,
 		IdleIsSet:    c.Stall.Idle != 0,
+		StallIsSet:   c.Stall.Prefill != 0 || c.Stall.Decode != 0,
 	}
 }
 

@@ -73,8 +73,8 @@ func ejectIfStalled(stalls *tracker.Tracker, status Status, work evidence.Work) 
 	stalls.Counters(now, preset.Progress{Steps: status.Steps, Hidden: true}, nil)
 	stalls.Work(now, work)
 
-	if suspicion := stalls.Decision().Suspicion; suspicion.Stuck > 0 {
-		status.Suspicion = suspicion
+	status.Suspicion = stalls.Decision().Suspicion
+	if status.Suspicion.Stuck > 0 {
 		status.Code = condition.Stalled
 		status.Reason = tracker.ReasonStalled
 	}

@@ -31,8 +31,8 @@ type cpuMeter struct {
 	total time.Duration
 	// share is the moving average of the part of a core that was used.
 	share float64
-	// output is the gate's count of output when the measurement began.
-	output uint64
+	// served is the gate's count of output and jobs when the measurement began.
+	served uint64
 	// use is the result so far.
 	use evidence.CPU
 }
@@ -42,9 +42,9 @@ func (m *cpuMeter) measure(now time.Time, work evidence.Work) evidence.Work {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	// One measurement covers all requests that have waited since the last output.
-	if work.Output != m.output {
-		m.output = work.Output
+	// One measurement covers all requests that have waited since the last output or job.
+	if served := work.Output + work.Jobs; served != m.served {
+		m.served = served
 		m.readAt = time.Time{}
 		m.use = evidence.CPUUnknown
 	}

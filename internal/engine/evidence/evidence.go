@@ -28,14 +28,18 @@ type Work struct {
 	Waiting int
 	// LongestWait is the longest of their waits.
 	LongestWait time.Duration
-	// OtherWait is LongestWait without the oldest request whose response is not streamed, on which
-	// the server may be working.
-	OtherWait time.Duration
-	// WaitsForText is set if that request is for generated text, which needs the CPU all the time.
-	WaitsForText bool
+	// TextWait is the longest wait for generated text, which needs the CPU all the time.
+	TextWait time.Duration
 	// StreamPause is the longest wait of a stream that has had tokens, and has no tools, whose calls a
 	// server may hold back.
 	StreamPause time.Duration
+	// ToolPause is StreamPause for the streams with tools.
+	ToolPause time.Duration
+	// LongestAnswered is the longest wait for a first output that has ended well, at any server of
+	// the model.
+	LongestAnswered time.Duration
+	// Refusals grows with each request that the server turns away as too many.
+	Refusals uint64
 	// Jobs grows with each successful response on a path that is not known as inference. The server
 	// may go on working for such a request.
 	Jobs uint64
@@ -100,11 +104,15 @@ const (
 // Suspicion is what the health checks hold against a server that is still READY, and what limits
 // their view of it.
 type Suspicion struct {
+	// Doubtful is set if new requests are better off at another server. That needs no proof.
+	Doubtful bool
 	// Stuck is how long the server, or one of its engines, has made no progress. It is 0 unless the
 	// server is ejected for that.
 	Stuck time.Duration
-	// MayBeWorking is set if that may only be a long request or a job.
-	MayBeWorking bool
+	// OnlyStreams is set if that is too short for more than hedging the streams that have had tokens.
+	OnlyStreams bool
+	// LongestAnswered is the longest wait that has ever ended well on this model.
+	LongestAnswered time.Duration
 	// Engine names the engine that stands still, or is empty.
 	Engine string
 	// PartlyIdle is set if one of its engines has no requests while another has a queue. That

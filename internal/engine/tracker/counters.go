@@ -9,6 +9,13 @@ import (
 	"github.com/hastate/hastate/internal/engine/preset"
 )
 
+// An engine crawls if its queue is long, and it makes few steps and completes nothing for a while.
+const (
+	longQueue = 100
+	crawlStep = 500 * time.Millisecond
+	crawlTime = 15 * time.Second
+)
+
 // counters is what the engine's counters have shown.
 type counters struct {
 	// latest is the latest reading.
@@ -19,6 +26,10 @@ type counters struct {
 	emptyAt time.Duration
 	// changedAt is when a reading last showed that a prompt may have begun.
 	changedAt time.Duration
+	// turnedAt is when a reading last showed a completed request or no long queue, and turnedSteps is
+	// its step counter.
+	turnedAt    time.Duration
+	turnedSteps uint64
 	// advances counts the readings that showed a step, or a part of a prompt read.
 	advances uint64
 
@@ -74,6 +85,10 @@ func (t *Tracker) noteReading(reading preset.Progress) {
 	if !hadClients || t.shownClients() == 0 {
 		t.counters.emptyAt = t.now
 	}
+	if first || reading.Queued < longQueue || reading.Completed != previous.Completed {
+		t.counters.turnedAt = t.now
+		t.counters.turnedSteps = reading.Steps
+	}
 	if first {
 		t.warm = t.warm || reading.Steps > 0 || reading.Completed > 0 // it has worked before it was watched
 		t.counters.changedAt = t.now
@@ -117,6 +132,14 @@ func (t *Tracker) stepsReachClients() bool {
 		return true
 	}
 	return t.shownClients() > 0 && !t.missesRequests() && t.work.StreamPause < ejectAfter
+}
+
+// crawls reports whether the engine makes progress, but too little for the requests that wait. Long
+// prompts look the same, so that is only a warning.
+func (t *Tracker) crawls() bool {
+	lasted := t.counters.readAt - t.counters.turnedAt
+	steps := float64(t.counters.latest.Steps - t.counters.turnedSteps)
+	return t.countsSteps() && lasted >= crawlTime && steps < float64(lasted/crawlStep)
 }
 
 // requests returns how many requests the engine has, running or queued.

@@ -181,7 +181,7 @@ func (t *Tracker) whyEjected() (condition.Code, string) {
 	switch {
 	case t.fault.code != condition.None:
 		return t.describeFault()
-	case t.stalled() && t.unresponsive():
+	case t.unresponsive() && (t.stalled() || t.silence() >= t.waitLimit()):
 		return condition.Stalled, "stalled: it responds to nothing"
 	case t.stalled():
 		return condition.Stalled, ReasonStalled
@@ -191,24 +191,21 @@ func (t *Tracker) whyEjected() (condition.Code, string) {
 	return condition.None, ""
 }
 
-// stalled reports whether a stall ejects the server. A first request may compile kernels, as it would
-// on any other server.
-func (t *Tracker) stalled() bool { return t.stall.ejected && t.warm }
+// stalled reports whether a stall ejects the server. A first request may compile kernels or load the
+// model, so the counters and the CPU prove nothing until it has ended.
+func (t *Tracker) stalled() bool {
+	return t.stall.ejected && (t.warm || (!t.countsSteps() && t.stall.length() >= t.waitLimit()))
+}
 
 // describeFault returns the code and the reason of the fault.
 func (t *Tracker) describeFault() (condition.Code, string) {
-	code, reason := t.fault.code, t.fault.reason
-	uncured := t.fault.restarted && t.fault.count > 0
-	if uncured {
-		reason += ", also after a restart"
-	}
-
+	code, reason := t.fault.code, t.fault.describe()
 	switch {
 	case code == condition.Errors:
 		return code, "a canary failed: " + reason
 	case code == condition.Slow:
 		return code, "slow: " + reason
-	case uncured:
+	case t.fault.isUncured():
 		return condition.StillWrong, "wrong answers: " + reason
 	}
 	return code, "wrong answers: " + reason
@@ -219,14 +216,15 @@ func (t *Tracker) suspicion() evidence.Suspicion {
 		return evidence.Suspicion{}
 	}
 	suspicion := evidence.Suspicion{
+		Doubtful:   t.isDoubtful(),
+		Stuck:      t.streamsHaveStopped(),
 		HasCanary:  t.canariesCanRun(),
 		Canaries:   t.canary.passes,
 		PartlyIdle: t.counters.latest.Queued > 0 && t.hasIdleEngine(),
 		Slowed:     t.fault.code == condition.Slow,
-	}
-	if t.fault.code != condition.None {
-		_, reason := t.describeFault()
-		_, suspicion.Wrong, _ = strings.Cut(reason, ": ")
+		Wrong:      t.fault.describe(),
+
+		LongestAnswered: t.baseline.LongestAnswered,
 	}
 	if t.unresponsive() {
 		suspicion.Unresponsive = t.silence() - t.cfg.Interval
@@ -236,11 +234,11 @@ func (t *Tracker) suspicion() evidence.Suspicion {
 	if t.stalled() {
 		stall = t.stall
 	}
+	suspicion.OnlyStreams = suspicion.Stuck > 0 && !stall.ejected
 	if stall.ejected {
 		suspicion.Engine = engine
 		suspicion.Stuck = t.now - stall.since
-		suspicion.MayBeWorking = t.mayBeWorking()
-		suspicion.ShouldYield = t.work.ShouldYield && !suspicion.MayBeWorking
+		suspicion.ShouldYield = t.work.ShouldYield && !t.mayRunJob()
 	}
 	return suspicion
 }
@@ -285,6 +283,10 @@ func (t *Tracker) warnings() []string {
 
 	if warning := t.countersWarning(); warning != "" {
 		warnings = append(warnings, warning)
+	}
+	if t.crawls() {
+		const format = "the engine crawls: at least %d requests wait, none has ended for %v, and a step takes over %v"
+		warnings = append(warnings, fmt.Sprintf(format, longQueue, crawlTime, crawlStep))
 	}
 	if t.canary.unsupported != "" {
 		warnings = append(warnings, "no canary: "+t.canary.unsupported)

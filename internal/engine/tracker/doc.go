@@ -22,6 +22,7 @@
 //   - tracker.go: the state and the clock
 //   - probes.go, counters.go, work.go: the facts
 //   - stall.go, engines.go: a server, or one of its engines, that makes no progress
+//   - patience.go: how long it may, by what it has shown before
 //   - fault.go: a server that responds, but with errors, wrong answers or far too slowly
 //   - canary.go, sample.go: when to send our own requests, and what they prove
 //   - decision.go: the result

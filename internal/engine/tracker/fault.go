@@ -41,6 +41,17 @@ func (f *fault) noteRestart() {
 	f.count = 0
 }
 
+// isUncured reports whether the fault has outlasted a restart.
+func (f *fault) isUncured() bool { return f.restarted && f.count > 0 }
+
+// describe returns what is wrong, or "".
+func (f *fault) describe() string {
+	if f.isUncured() {
+		return f.reason + ", also after a restart"
+	}
+	return f.reason
+}
+
 // endErrors ends a fault that any success disproves.
 func (f *fault) endErrors() {
 	if f.code == condition.Errors {

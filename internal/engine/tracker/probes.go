@@ -5,6 +5,7 @@ package tracker
 import (
 	"time"
 
+	"github.com/hastate/hastate/internal/engine/evidence"
 	"github.com/hastate/hastate/internal/engine/preset"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -154,6 +155,9 @@ func (t *Tracker) unresponsive() bool {
 	return t.serves() && t.silence() >= unresponsiveIntervals*t.cfg.Interval
 }
 
+// isFrozen reports whether the server responds to nothing, and does not compute either.
+func (t *Tracker) isFrozen() bool { return t.unresponsive() && t.work.CPU == evidence.CPUIdle }
+
 // checkBlocked notes if a request may be why the server does not respond. One that another server
 // would take over counts only if there is none.
 func (t *Tracker) checkBlocked() {
@@ -161,6 +165,8 @@ func (t *Tracker) checkBlocked() {
 	cameBefore := func(age time.Duration) bool { return age > 0 && t.now-age <= lastWell }
 
 	switch {
+	case t.isFrozen() && !cameBefore(t.work.Unanswered) && t.canBeReplaced():
+		t.probes.blocked = false // no client waits for what it began, and no job runs without the CPU
 	case t.probes.blocked:
 		t.probes.blocked = !t.mayLoseItsRole()
 	case cameBefore(t.work.Unanswered) || t.mayRunJob():
@@ -170,11 +176,14 @@ func (t *Tracker) checkBlocked() {
 	}
 }
 
-// mayLoseItsRole reports whether it costs nothing to count a blocked server as down: its clients have
-// left, another server can take over, and the gate fences it without a kill.
+// mayLoseItsRole reports whether it costs nothing to count a blocked server as down.
 func (t *Tracker) mayLoseItsRole() bool {
-	return t.cfg.Gated && t.work.Requests == 0 && !t.mayRunJob() && t.work.HasReplacement()
+	return t.work.Requests == 0 && !t.mayRunJob() && t.canBeReplaced()
 }
+
+// canBeReplaced reports whether another server can take over, and the gate fences this one without a
+// kill.
+func (t *Tracker) canBeReplaced() bool { return t.cfg.Gated && t.work.HasReplacement() }
 
 // isDown reports whether the server has missed too many probes, and no request explains that.
 func (t *Tracker) isDown() bool {

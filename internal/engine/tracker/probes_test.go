@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hastate/hastate/internal/engine/evidence"
 	"github.com/hastate/hastate/internal/engine/preset"
 	"github.com/hastate/hastate/internal/status/condition"
 )
@@ -36,10 +37,21 @@ func TestProbes_Silence(t *testing.T) {
 			w := opaque(t)
 			w.hasOthers(hasStandby)
 			w.fallsSilent()
-			w.stays(ok, time.Minute, w.waits)
+			w.stays(ok, minWaitLimit-second, w.waits)
+			w.run(time.Minute-minWaitLimit+second, w.waits)
+			w.wantCause(condition.Stalled, "it responds to nothing")
 			w.leaves()
 			w.becomes(isDown, after, after+3*second, nil)
 		}
+	})
+	t.Run("after a job, without the CPU", func(t *testing.T) {
+		w := opaque(t)
+		w.seen.Jobs++
+		w.run(interval, nil)
+		w.fallsSilent()
+		w.stays(ok, 10*second, nil)
+		w.seen.CPU = evidence.CPUIdle
+		w.becomes(isDown, 0, second, w.waits)
 	})
 	t.Run("that began before a request", func(t *testing.T) {
 		w := opaque(t)
@@ -54,7 +66,7 @@ func TestProbes_Silence(t *testing.T) {
 			w.fallsSilent()
 			moves := func() { w.seen.Movable += interval }
 			w.run(2*second, moves)
-			w.stays(want, time.Minute, moves)
+			w.stays(want, 20*second, moves)
 		}
 	})
 }
@@ -88,6 +100,7 @@ func TestProbes_ReportedFailure(t *testing.T) {
 	t.Run("or may be full", func(t *testing.T) {
 		w := opaque(t)
 		w.look = says
+		w.seen.LongestAnswered = WorkTime
 		w.stays(ok, WorkTime-2*second, w.waits)
 		w.becomes(restarted, 0, 5*second, w.waits)
 	})

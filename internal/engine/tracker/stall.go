@@ -9,16 +9,13 @@ import (
 )
 
 const (
-	// ejectAfter is how long a server may make no progress on its requests before it is ejected. It
-	// gets twice as long if nothing tells that from a request that takes long.
-	ejectAfter = 5 * time.Second
 	// readmitAfter is how long an ejected server stays so without requests, if no canary can test it.
 	readmitAfter = 10 * time.Second
+	// doubtTime is how long a server stays doubtful. The next request must test it before the stall is
+	// forgotten, or a hung server would never be restarted.
+	doubtTime = 30 * time.Second
 	// forgetAfter is how long without requests a stall is then forgotten.
 	forgetAfter = time.Minute
-	// patienceTime is how long a server that has recovered from a stall by itself gets twice that
-	// stall's length in place of ejectAfter.
-	patienceTime = 10 * time.Minute
 	// WorkTime is the default time for a server that may be working. vLLM and SGLang allow a step as
 	// long. The first request of a process gets at least that, because it may compile kernels.
 	WorkTime = 300 * time.Second
@@ -32,6 +29,8 @@ type stall struct {
 	// waitedAt is when one was last seen waiting.
 	waitedAt time.Duration
 	ejected  bool
+	// readmitted is set if it was ejected, and has got another chance.
+	readmitted bool
 	// beganIdle is set if the server certainly had no work of clients when the stall began.
 	beganIdle bool
 	// restart is set once the stall has lasted too long.
@@ -56,6 +55,7 @@ func (s *stall) expire(now time.Duration) {
 	case rest >= forgetAfter:
 		*s = stall{}
 	case rest >= readmitAfter:
+		s.readmitted = s.readmitted || s.ejected
 		s.ejected = false
 		s.restart = false
 	}
@@ -64,36 +64,13 @@ func (s *stall) expire(now time.Duration) {
 // length returns for how long the stall has certainly lasted.
 func (s stall) length() time.Duration { return s.waitedAt - s.since }
 
-// patience replaces ejectAfter for a server whose healthy work has long pauses.
-type patience struct {
-	limit     time.Duration
-	learnedAt time.Duration
-}
-
-// ejectLimit returns how long the server may make no progress.
-func (t *Tracker) ejectLimit() time.Duration {
-	if t.within(t.patience.learnedAt, patienceTime) {
-		return t.patience.limit
-	}
-	return min(ejectAfter, t.cfg.Decode)
-}
-
-// learnPatience is called for a stall that has ended by itself.
-func (t *Tracker) learnPatience(ended stall) {
-	usedPatience := t.ejectLimit() > ejectAfter && ended.length() >= t.ejectLimit()/4
-	if !ended.ejected && !usedPatience || ended.beganIdle || ended.restart || !t.warm {
-		return
-	}
-	t.patience.learnedAt = t.now
-	if ended.ejected {
-		t.patience.limit = 2 * ended.length()
-	}
-}
-
 // evaluate updates the stalls after a new fact.
 func (t *Tracker) evaluate() {
 	if !t.serves() {
 		return
+	}
+	if t.countsSteps() {
+		t.streamsPaused = max(t.streamsPaused, t.streamPause())
 	}
 	t.checkStall()
 	t.checkEngines()
@@ -119,7 +96,7 @@ func (t *Tracker) longestWait() time.Duration {
 func (t *Tracker) checkStall() {
 	waited := t.longestWait()
 	switch {
-	case waited >= t.ejectLimit()/2:
+	case waited >= min(t.ejectLimit(), t.waitLimit())/2:
 		t.stall.noteWait(t.now, waited)
 		t.stall.ejected = t.stall.ejected || t.requestsShowStall()
 	case t.canary.missed > 0 && t.canariesCanRun():
@@ -134,32 +111,47 @@ func (t *Tracker) checkStall() {
 	}
 }
 
-// requestsShowStall reports whether the requests that wait are enough to eject the server.
+// requestsShowStall reports whether the requests that wait are enough to eject the server. Without
+// counters, it may be working on them, unless its tokens have stopped.
 func (t *Tracker) requestsShowStall() bool {
 	work := t.work
-	limit := t.ejectLimit()
-	waits := func(waited, limit time.Duration) bool { return t.withoutProgress(waited) >= limit }
-
-	switch {
-	case t.countsSteps():
-		return t.longestWait() >= limit
-	case waits(work.StreamPause, limit), waits(work.OtherWait, 2*limit):
-		return true
-	case work.CPU == evidence.CPUIdle && waits(work.OtherWait, limit):
-		return true
+	waited := t.longestWait()
+	if t.countsSteps() {
+		return waited >= t.ejectLimit()
 	}
-	return !t.mayBeWorking() && waits(work.LongestWait, limit)
+
+	stopped := work.StreamPause
+	if work.CPU == evidence.CPUIdle {
+		stopped = max(stopped, work.TextWait)
+	}
+	if t.stall.readmitted {
+		stopped = waited
+	}
+	return t.withoutProgress(stopped) >= t.ejectLimit() || waited >= t.waitLimit()
 }
 
-// mayBeWorking reports whether a server that does not count its steps may be working on its oldest
-// request, or on a job.
-func (t *Tracker) mayBeWorking() bool {
-	if t.countsSteps() {
-		return false
+// streamPause returns for how long a stream that has had tokens has waited without any progress.
+func (t *Tracker) streamPause() time.Duration {
+	return t.withoutProgress(max(t.work.StreamPause, t.work.ToolPause))
+}
+
+// streamsHaveStopped returns for how long an engine with counters has had streams and made no step,
+// or 0 if its recent steps explain that. Its streams then get hedged before it is ejected. That is
+// right whether it hangs or compiles, and too cheap to bother an operator with.
+func (t *Tracker) streamsHaveStopped() time.Duration {
+	paused := t.streamPause()
+	if !t.countsSteps() || paused < t.pauseLimit() {
+		return 0
 	}
-	generatesNothing := t.work.WaitsForText && t.work.CPU == evidence.CPUIdle
-	failedEarlierOnes := t.stall.since > 0 && t.now-t.work.LongestWait-t.stall.since >= ejectAfter
-	return t.mayRunJob() || (!generatesNothing && !failedEarlierOnes)
+	return paused
+}
+
+// isDoubtful reports whether anything at all speaks against giving the server a new request.
+func (t *Tracker) isDoubtful() bool {
+	refuses := t.clients.refusedAt >= t.clients.outputAt && t.within(t.clients.refusedAt, doubtTime)
+	fails := t.work.LastFailed && t.within(t.clients.badAnswerAt, doubtTime)
+	isUntested := !t.warm && t.work.Waiting > 0
+	return t.within(t.stall.waitedAt, doubtTime) || isUntested || t.unresponsive() || refuses || fails
 }
 
 // mayBePrompt reports whether the stall may be a request that has had no output yet.
@@ -192,12 +184,23 @@ func (t *Tracker) restartLimit() time.Duration {
 // stallNeedsRestart reports whether the stall has outlasted its limit. If the server can run a
 // canary, that must not have passed either.
 func (t *Tracker) stallNeedsRestart() bool {
-	if t.stall.since == 0 || t.stall.length() < t.restartLimit() || t.mayRunJob() {
+	if t.stall.since == 0 || t.stall.length() < t.restartLimit() || t.mayRunJob() || t.clientMayBeServed() {
 		return false
 	}
 	// A user's limit may be shorter than a canary's timeout.
 	isOverdue := t.canary.running && t.now-t.canary.sentAt >= t.restartLimit()/2
 	return !t.canariesCanRun() || t.canary.failedAt > t.stall.since || isOverdue
+}
+
+// clientMayBeServed reports whether a client waits for a server that may be working for it. Those
+// who came after the stall had reached its limit do not count, or steady traffic would keep a hung
+// server forever.
+func (t *Tracker) clientMayBeServed() bool {
+	if t.countsSteps() || t.unresponsive() || t.cfg.StallIsSet {
+		return false
+	}
+	waited := max(t.work.LongestWait, t.work.Unanswered)
+	return waited > 0 && t.stall.length()-waited < t.restartLimit()
 }
 
 // warmsUp reports whether the first request of the process is slow, and has time left.

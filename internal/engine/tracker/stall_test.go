@@ -3,6 +3,7 @@
 package tracker
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -103,7 +104,10 @@ func TestStall_OneSilentRequestIsNoEvidence(t *testing.T) {
 	t.Run("a tool call is held back", func(t *testing.T) {
 		w := chatting(t)
 		w.run(second, w.streams)
-		w.stays(ok, WorkTime, w.isHeldBack)
+		w.stays(ok, minWaitLimit-second, w.isHeldBack)
+		w.run(time.Minute, w.isHeldBack) // this one sets a record
+		w.run(patienceTime, w.streams)
+		w.stays(ok, 4*time.Minute, w.isHeldBack)
 	})
 	t.Run("a stream of events is open", func(t *testing.T) {
 		w := opaque(t)
@@ -120,30 +124,33 @@ func TestStall_WithoutCounters(t *testing.T) {
 		w.run(second, w.streams)
 		w.becomes(ejected, 5*second, 6*second, w.pauses)
 	})
-	t.Run("one request takes long", func(t *testing.T) {
+	t.Run("a request takes far longer than any before", func(t *testing.T) {
 		w := opaque(t)
-		w.stays(ok, 2*WorkTime-second, w.waits)
-		w.becomes(restarted, 0, 2*second, w.waits)
+		w.seen.CPU = evidence.CPUIdle
+		w.becomes(ejected, minWaitLimit, minWaitLimit+second, w.waits)
 	})
-	t.Run("others wait behind it", func(t *testing.T) {
+	t.Run("it blocks while it waits for its GPU", func(t *testing.T) {
 		w := opaque(t)
-		w.becomes(ejected, 10*second, 11*second, func() {
-			w.waits()
-			w.seen.OtherWait += interval
-		})
-		if !w.Decision().Suspicion.MayBeWorking {
-			t.Error("the oldest request would be run a second time")
-		}
+		w.seen.CPU = evidence.CPUIdle
+		w.fallsSilent()
+		w.stays(ok, minWaitLimit-second, w.waits)
+	})
+	t.Run("one of the model's has taken as long", func(t *testing.T) {
+		w := opaque(t)
+		w.seen.LongestAnswered = time.Minute
+		w.run(interval, nil)
+		w.leaves()
+		w.NewProcess()
+		w.becomes(ejected, waitFactor*time.Minute, waitFactor*time.Minute+2*second, w.waits)
 	})
 	t.Run("text is not generated without the CPU", func(t *testing.T) {
 		w := chatting(t)
 		w.seen.CPU = evidence.CPUIdle
-		w.seen.WaitsForText = true
 		w.result = errHangs
-		w.becomes(ejected, 5*second, 6*second, w.waits)
-		if w.Decision().Suspicion.MayBeWorking {
-			t.Error("the request would stay")
-		}
+		w.becomes(ejected, 5*second, 6*second, func() {
+			w.waits()
+			w.seen.TextWait += interval
+		})
 	})
 	t.Run("it gets another chance if no canary can test it", func(t *testing.T) {
 		w := opaque(t)
@@ -159,8 +166,76 @@ func TestStall_AJobIsNotKilled(t *testing.T) {
 	w.seen.Jobs++
 	w.run(interval, nil)
 	w.fallsSilent()
-	w.stays(ok, WorkTime-second, nil)
+	w.becomes(ejected, minWaitLimit-second, minWaitLimit, nil)
+	w.stays(ejected, WorkTime-minWaitLimit-second, nil)
 	w.becomes(isDown, 0, 2*second, nil)
+}
+
+func TestStall_AWaitingClientKeepsItsServer(t *testing.T) {
+	t.Run("for as long as it waits", func(t *testing.T) {
+		w := opaque(t)
+		w.run(minWaitLimit, w.waits)
+		w.stays(ejected, time.Hour, w.waits)
+		w.leaves()
+		w.becomes(restarted, 0, second, nil)
+	})
+	t.Run("unless it came after the limit", func(t *testing.T) {
+		w := opaque(t)
+		w.becomes(restarted, 2*WorkTime, 2*WorkTime+2*time.Minute, func() {
+			w.waits()
+			w.seen.LongestWait = min(w.seen.LongestWait, time.Minute) // each client gives up then
+			w.seen.Unanswered = w.seen.LongestWait
+		})
+	})
+	t.Run("or the user has set a limit", func(t *testing.T) {
+		w := opaque(t)
+		w.cfg.StallIsSet = true
+		w.becomes(restarted, 2*WorkTime, 2*WorkTime+second, w.waits)
+	})
+}
+
+func TestStall_StreamsAreHedgedBeforeTheServerIsEjected(t *testing.T) {
+	w := counting(t)
+	hedgedAfter := func() (pause time.Duration) {
+		w.result = errHangs
+		for ; w.Decision().Suspicion.Stuck == 0; pause += interval {
+			w.stays(ok, interval, w.pauses)
+		}
+		return pause
+	}
+	w.run(time.Minute, w.streams)
+	if got := hedgedAfter(); got != hedgeAfter {
+		t.Errorf("an engine with quick steps is hedged after %v", got)
+	}
+
+	w.run(second, w.pauses)
+	w.run(time.Minute, w.streams)
+	if got := hedgedAfter(); got != 4*second {
+		t.Errorf("an engine that has taken 2 s for a step is hedged after %v", got)
+	}
+}
+
+func TestDoubt_NeedsNoProofAndStaysOutOfStatus(t *testing.T) {
+	for name, trouble := range map[string]func(*world){
+		"a request waits": (*world).waits,
+		"it refuses":      func(w *world) { w.seen.Refusals++ },
+		"it fails": func(w *world) {
+			w.seen.BadAnswers++
+			w.seen.LastFailed = true
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := opaque(t)
+			w.stays(ok, 3*second, func() { trouble(w) })
+			if got := w.Decision(); !got.Suspicion.Doubtful || got.Reason != "" {
+				t.Errorf("the decision is %+v", got)
+			}
+			w.answers()
+			if w.Decision().Suspicion.Doubtful {
+				t.Error("a success has not ended the doubt")
+			}
+		})
+	}
 }
 
 func TestStall_AnIdleServerIsRestartedSoon(t *testing.T) {
@@ -258,4 +333,20 @@ func TestStall_ParkedRequests(t *testing.T) {
 	w.stays(ok, WorkTime+time.Minute, nil)
 	w.reading.Queued = 2
 	w.becomes(ejected, 5*second, 6*second, nil)
+}
+
+func TestStall_AnEngineThatCrawlsIsReported(t *testing.T) {
+	for stepsPerReading, want := range map[float64]bool{0.5: true, 10: false} {
+		w := counting(t)
+		w.reading.Running = 4
+		w.reading.Queued = 487
+		steps := 0.0
+		w.stays(ok, 20*second, func() {
+			steps += stepsPerReading
+			w.reading.Steps = uint64(steps)
+		})
+		if reason := w.Decision().Reason; strings.Contains(reason, "crawls") != want {
+			t.Errorf("with %v steps for each reading, the reason is %q", stepsPerReading, reason)
+		}
+	}
 }

@@ -232,7 +232,7 @@ func play(t *testing.T, trace []traceLine) {
 	if err := limits.Validate(); err != nil {
 		t.Fatal(err)
 	}
-	p := &player{Tracker: New(Config{Limits: limits, TrustsCanary: true}), limits: limits}
+	p := &player{Tracker: New(Config{StallIsSet: true, Limits: limits, TrustsCanary: true}), limits: limits}
 	start := time.Unix(1000, 0)
 	var want traceLine
 	wantSince := time.Duration(0)

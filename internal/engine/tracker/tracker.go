@@ -21,6 +21,8 @@ type Config struct {
 	// IdleIsSet is set if the user has chosen Limits.Idle, and so vouches that no unseen request holds a
 	// canary up for much longer.
 	IdleIsSet bool
+	// StallIsSet is set if the user has chosen Limits.Prefill or Limits.Decode.
+	StallIsSet bool
 }
 
 // Baseline is what a server has shown while it was healthy. It outlives the process.
@@ -29,6 +31,8 @@ type Baseline struct {
 	CanaryPassed bool
 	// TokenTime is the time per token of its fastest sample, or 0.
 	TokenTime time.Duration
+	// LongestAnswered is the longest wait that has ended well, in whole seconds.
+	LongestAnswered time.Duration
 }
 
 // Tracker collects the facts about one server. It is not safe for concurrent use.
@@ -63,6 +67,8 @@ type process struct {
 	progressAt time.Duration
 	// succeededAt is when a client last got output, or a canary passed.
 	succeededAt time.Duration
+	// streamsPaused is for how long streams have waited since progressAt, at an engine with counters.
+	streamsPaused time.Duration
 
 	probes   probes
 	counters counters
@@ -123,6 +129,8 @@ func servesRequests(state pb.InstanceState) bool {
 // noteProgress records that the engine works, which ends a stall.
 func (t *Tracker) noteProgress() {
 	t.learnPatience(t.stall)
+	t.learnPause(t.streamsPaused)
+	t.streamsPaused = 0
 	t.stall = stall{}
 	t.progressAt = t.now
 	t.canary.missed = 0

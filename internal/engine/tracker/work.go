@@ -25,6 +25,8 @@ type clients struct {
 	textAt time.Duration
 	// jobAt is when one last started a job, or asked for one.
 	jobAt time.Duration
+	// refusedAt is when the server last turned one away as too many.
+	refusedAt time.Duration
 	// badAnswerAt is when one last got an error, or an answer that a broken server would give.
 	badAnswerAt time.Duration
 }
@@ -55,10 +57,15 @@ func (t *Tracker) Work(now time.Time, work evidence.Work) {
 
 // noteResponses records what clients have got between two reports.
 func (t *Tracker) noteResponses(previous, work evidence.Work) {
+	t.learnWait(work.LongestAnswered)
 	if work.Responses != previous.Responses {
 		t.noteResponse()
 	}
+	if work.Refusals != previous.Refusals {
+		t.clients.refusedAt = t.now
+	}
 	if work.Output != previous.Output {
+		t.learnWait(t.withoutProgress(previous.ToolPause))
 		t.clients.outputAt = t.now
 		t.noteResponse()
 		t.noteSuccess()

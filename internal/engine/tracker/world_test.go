@@ -145,15 +145,16 @@ func (w *world) streams() {
 
 // pauses is an interval in which that stream gets none.
 func (w *world) pauses() {
-	w.isHeldBack()
+	w.seen.Waiting = 1
+	w.seen.LongestWait += interval
 	w.seen.StreamPause += interval
-	w.seen.OtherWait += interval
 }
 
 // isHeldBack is pauses for a stream with tools.
 func (w *world) isHeldBack() {
 	w.seen.Waiting = 1
 	w.seen.LongestWait += interval
+	w.seen.ToolPause += interval
 }
 
 // waits is an interval in which one request, which is not streamed, has no response yet.
@@ -170,7 +171,7 @@ func (w *world) leaves() {
 	old := w.seen
 	w.seen = evidence.Work{
 		Output: old.Output, Responses: old.Responses, GoodAnswers: old.GoodAnswers, Jobs: old.Jobs,
-		CPU: old.CPU, Replaceable: old.Replaceable, TokenTime: old.TokenTime,
+		CPU: old.CPU, Replaceable: old.Replaceable, TokenTime: old.TokenTime, Refusals: old.Refusals,
 	}
 	w.reading.Running = 0
 }

@@ -43,6 +43,10 @@ type SuspectRecord struct {
 	// Nodes are those whose servers crashed with it, once for each crash.
 	Nodes   []string
 	Refused bool
+	// RanAlone is set if its server had no other request in its first crash.
+	RanAlone bool
+	// WasNew is set if it had only just begun then.
+	WasNew  bool
 	Expires time.Time
 	// Group is for status. It is set only at the gate that saw the last crash.
 	Group string
@@ -61,13 +65,44 @@ func (r SuspectRecord) Level() SuspectLevel {
 	return Clear
 }
 
-// With returns the record after a crash of a node's server. singledOut is set if no other request
-// could have caused it, which is enough to refuse a suspect.
-func (r SuspectRecord) With(node string, singledOut bool, now time.Time) SuspectRecord {
-	r.Refused = r.Refused || (singledOut && r.Level() == Suspect) || len(r.Nodes)+1 >= MaxCrashes
+// Crash is a request's part in the crash of a server.
+type Crash struct {
+	Node string
+	// Alone is set if the server had no other request.
+	Alone bool
+	// New is set if the request had only just begun there.
+	New bool
+	// Flowed is set if the server had been sending its output for a while.
+	Flowed bool
+	// InTurn is set if the request was the one suspect that had just begun.
+	InTurn bool
+	// Overloaded is set if moved requests had given the server more than it has ever survived.
+	Overloaded bool
+}
+
+// With returns the record after a crash.
+func (r SuspectRecord) With(crash Crash, now time.Time) SuspectRecord {
+	if len(r.Nodes) == 0 {
+		r.RanAlone = crash.Alone
+		r.WasNew = crash.New
+	}
+	r.Refused = r.Refused || r.isProvenBy(crash)
 	r.Expires = now.Add(SuspectTTL)
-	r.Nodes = append(slices.Clip(r.Nodes), node)
+	r.Nodes = append(slices.Clip(r.Nodes), crash.Node)
 	return r
+}
+
+// isProvenBy reports whether one more crash shows that the request is the cause.
+func (r SuspectRecord) isProvenBy(crash Crash) bool {
+	switch {
+	case len(r.Nodes) == 0:
+		return false
+	case len(r.Nodes) == 1:
+		return r.RanAlone && r.WasNew && crash.Alone && crash.New && !crash.Flowed
+	case crash.Overloaded: // any request may be the one too many
+		return crash.InTurn && r.WasNew
+	}
+	return crash.Alone || crash.InTurn || len(r.Nodes)+1 >= MaxCrashes
 }
 
 // Encode returns the record in the form that gates exchange. It does not depend on their clocks.
@@ -76,6 +111,8 @@ func (r SuspectRecord) Encode(now time.Time) string {
 		"id":        {r.ID},
 		"node":      r.Nodes,
 		"convicted": {strconv.FormatBool(r.Refused)},
+		"alone":     {strconv.FormatBool(r.RanAlone)},
+		"new":       {strconv.FormatBool(r.WasNew)},
 		"ttl":       {r.Expires.Sub(now).String()},
 	}.Encode()
 }
@@ -85,10 +122,12 @@ func DecodeSuspect(text string, now time.Time) SuspectRecord {
 	query, _ := url.ParseQuery(text)
 	ttl, _ := time.ParseDuration(query.Get("ttl"))
 	return SuspectRecord{
-		ID:      query.Get("id"),
-		Nodes:   query["node"],
-		Refused: query.Get("convicted") == "true",
-		Expires: now.Add(min(ttl, SuspectTTL)),
+		ID:       query.Get("id"),
+		Nodes:    query["node"],
+		Refused:  query.Get("convicted") == "true",
+		RanAlone: query.Get("alone") == "true",
+		WasNew:   query.Get("new") == "true",
+		Expires:  now.Add(min(ttl, SuspectTTL)),
 	}
 }
 
@@ -96,6 +135,15 @@ func DecodeSuspect(text string, now time.Time) SuspectRecord {
 type Suspects struct {
 	mu      sync.Mutex
 	records map[string]SuspectRecord
+	// refusedAt is when it last got the record of a refused request.
+	refusedAt time.Time
+}
+
+// RefusedSince reports whether a request was found to crash servers after a point in time.
+func (t *Suspects) RefusedSince(since time.Time) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.refusedAt.After(since)
 }
 
 // Get returns a request's record, which is empty but for its ID if there is none.
@@ -115,6 +163,9 @@ func (t *Suspects) Put(r SuspectRecord, now time.Time) {
 	delete(t.records, r.ID)
 	if !now.Before(r.Expires) {
 		return
+	}
+	if r.Refused {
+		t.refusedAt = now
 	}
 	for level := Clear; level <= r.Level() && len(t.records) >= maxRecords; level++ {
 		maps.DeleteFunc(t.records, func(_ string, old SuspectRecord) bool {
@@ -141,7 +192,7 @@ func (t *Suspects) Warnings(now time.Time) (lines []string) {
 	}
 	t.mu.Unlock()
 	for group, names := range keys {
-		lines = append(lines, fmt.Sprintf("group %s has requests (%d) from %s that crashed three model servers, "+
+		lines = append(lines, fmt.Sprintf("group %s has requests (%d) from %s that crashed model servers, "+
 			"and are refused for %v: check the servers' logs",
 			group, len(names), senders(names), SuspectTTL))
 	}

@@ -11,14 +11,14 @@ import (
 func TestTable(t *testing.T) {
 	var table Suspects
 	now := time.Unix(1e9, 0)
-	twice := SuspectRecord{ID: "a"}.With("n1", false, now).With("n1", false, now)
+	twice := SuspectRecord{ID: "a"}.With(Crash{}, now).With(Crash{}, now)
 	if twice.Level() != Suspect {
 		t.Errorf("after two crashes: level %d", twice.Level())
 	}
-	convict := twice.With("n2", true, now)
+	convict := twice.With(Crash{InTurn: true}, now)
 	table.Put(DecodeSuspect(convict.Encode(now), now), now)
 	for i := range 3 * maxRecords {
-		table.Put(SuspectRecord{ID: strconv.Itoa(i)}.With("n1", false, now).With("n2", false, now), now)
+		table.Put(SuspectRecord{ID: strconv.Itoa(i)}.With(Crash{}, now).With(Crash{}, now), now)
 	}
 	if len(table.records) > maxRecords {
 		t.Errorf("%d records", len(table.records))
@@ -32,18 +32,28 @@ func TestTable(t *testing.T) {
 }
 
 func TestRecord_IsRefusedOnceItIsSingledOut(t *testing.T) {
+	alone := Crash{Alone: true, New: true}
+	inTurn := Crash{InTurn: true}
+	oneTooMany := Crash{InTurn: true, Overloaded: true}
 	for name, c := range map[string]struct {
-		singledOut []bool
-		want       SuspectLevel
+		crashes []Crash
+		want    SuspectLevel
 	}{
-		"alone in two crashes":     {[]bool{true, true}, Suspect},
-		"in its turn in the third": {[]bool{false, false, true}, Refused},
-		"a bystander of four":      {[]bool{true, true, false, false}, Suspect},
-		"there for five":           {make([]bool, MaxCrashes), Refused},
+		"alone in one crash":                 {[]Crash{alone}, Clear},
+		"alone in two":                       {[]Crash{alone, alone}, Refused},
+		"alone only in the second":           {[]Crash{{}, alone}, Suspect},
+		"a stream that flowed in the second": {[]Crash{alone, {Alone: true, New: true, Flowed: true}}, Suspect},
+		"killed twice in the middle":         {[]Crash{{Alone: true}, {Alone: true}}, Suspect},
+		"in its turn in the third":           {[]Crash{{}, {}, inTurn}, Refused},
+		"one too many in the third":          {[]Crash{{}, {}, oneTooMany}, Suspect},
+		"the same, and new in the first":     {[]Crash{{New: true}, {}, oneTooMany}, Refused},
+		"a bystander of four":                {make([]Crash, MaxCrashes-1), Suspect},
+		"there for five":                     {make([]Crash, MaxCrashes), Refused},
 	} {
+		now := time.Now()
 		var record SuspectRecord
-		for _, singledOut := range c.singledOut {
-			record = record.With("n1", singledOut, time.Now())
+		for _, crash := range c.crashes {
+			record = DecodeSuspect(record.With(crash, now).Encode(now), now)
 		}
 		if record.Level() != c.want {
 			t.Errorf("%s: level %d, want %d", name, record.Level(), c.want)

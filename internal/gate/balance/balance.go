@@ -10,6 +10,7 @@ import (
 	"encoding/binary"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/hastate/hastate/internal/engine/kinds"
 )
@@ -22,6 +23,8 @@ const (
 	// mayBePassed is how much less a queued request adds to the load of a server with adapters. If it
 	// waits for its adapter, it delays no request for another model.
 	mayBePassed = 2.0 / 3
+	// doubtFactor is how many times its load a doubtful server counts as having, with the new request.
+	doubtFactor = 4
 )
 
 // Report is what a gate says about its model server. Gates exchange it as JSON.
@@ -49,6 +52,12 @@ type Report struct {
 	Shared  bool `json:"shared,omitempty"`
 	Mixed   bool `json:"mixed,omitempty"`
 	Stalled bool `json:"stalled,omitempty"`
+	// Doubtful is set if new requests are better off at another server.
+	Doubtful bool `json:"doubtful,omitempty"`
+	// LongestAnswered is the longest wait that has ever ended well on its model, or 0.
+	LongestAnswered time.Duration `json:"longest_answered_ns,omitempty"`
+	// OnlyStreams is set if the requests without output stay with the stalled server.
+	OnlyStreams bool `json:"only_streams,omitempty"`
 	// Causes are the requests that stay with the stalled server.
 	Causes Causes `json:"causes,omitempty"`
 	// Wrong is set if the server is ejected for its errors, its answers or its speed.
@@ -91,7 +100,9 @@ func (r Report) ChangedFrom(old Report) bool {
 		r.Weight != old.Weight ||
 		r.Incoming != old.Incoming ||
 		r.StoresNothing != old.StoresNothing ||
+		r.Doubtful != old.Doubtful ||
 		r.Stalled != old.Stalled ||
+		r.OnlyStreams != old.OnlyStreams ||
 		r.Wrong != old.Wrong ||
 		r.Offer != old.Offer ||
 		r.Window > old.Window+old.Window/4+1
@@ -143,10 +154,14 @@ func Even(servers []Server) {
 		if s.Degraded != "" {
 			return math.Inf(1)
 		}
-		if bySize {
-			return float64(s.Running) / float64(s.size(largest))
+		running := float64(s.Running)
+		if s.Doubtful {
+			running = doubtFactor * (running + 1)
 		}
-		return (float64(s.Running) - s.passable()) / s.Weight
+		if bySize {
+			return running / float64(s.size(largest))
+		}
+		return (running - s.passable()) / s.Weight
 	}
 	slices.SortStableFunc(servers, func(a, b Server) int { return cmp.Compare(load(a), load(b)) })
 }

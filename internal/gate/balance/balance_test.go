@@ -119,6 +119,16 @@ func TestEven_RequestsPassThoseThatWaitForAnAdapter(t *testing.T) {
 	}
 }
 
+func TestEven_AvoidsADoubtfulServerWhileAnotherHasLittleToDo(t *testing.T) {
+	for running, want := range map[int]string{3: "b", 5: "a"} {
+		servers := three(Report{Doubtful: true}, Report{Running: running}, Report{Running: 9})
+		Even(servers)
+		if servers[0].Node != want {
+			t.Errorf("beside a server with %d requests, %s is first, want %s", running, servers[0].Node, want)
+		}
+	}
+}
+
 func TestMarkDegraded(t *testing.T) {
 	fast, slow, failing := Report{
 		Pace: Pace{Event: 20 * time.Millisecond},
@@ -127,11 +137,7 @@ func TestMarkDegraded(t *testing.T) {
 		servers []Server
 		want    bool
 	}{
-		"slow": {three(slow, fast, fast), true},
-		"slow responses": {
-			three(Report{Pace: Pace{Response: time.Minute}}, Report{Pace: Pace{Response: time.Second}}, Report{}),
-			true,
-		},
+		"slow":              {three(slow, fast, fast), true},
 		"one fast peer":     {three(slow, slow, fast), false},
 		"idle peers":        {three(slow, Report{}, Report{}), false},
 		"excused by weight": {three(slow, Report{Pace: fast.Pace, Weight: 3}, Report{}), false},

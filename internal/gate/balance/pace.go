@@ -16,11 +16,11 @@ const (
 	sampleAge              = 2 * time.Minute
 	// latestSamples is how many of them Pace.Latest goes by.
 	latestSamples = 2
-	// A server is slow at these multiples of its peers' time. Whole responses vary more than
-	// events.
+	// A server is slow at these multiples of its peers' time per token. Whole responses vary more
+	// than events.
 	slowEvents, slowResponses = 3, 5
-	// Shorter times than these are noise.
-	minEvent, minResponse = 2 * time.Millisecond, 50 * time.Millisecond
+	// A shorter time per token than this is noise.
+	minEvent = 2 * time.Millisecond
 )
 
 // The penalties divide the weight of a degraded server. The rest of its traffic shows when it
@@ -41,23 +41,20 @@ type Pace struct {
 	// Latest is the time per token of the last two samples, whichever is less. It shows a change
 	// before a median does.
 	Latest time.Duration `json:"latest_ns,omitempty"`
-	// Response is the median time of any other response.
-	Response time.Duration `json:"response_ns"`
 	// Failing is set if its last responses were all server errors.
 	Failing bool `json:"failing"`
 }
 
 // Meter measures a Pace. The caller synchronizes it.
-type Meter struct{ Events, Tokens, Responses, Failures Samples }
+type Meter struct{ Events, Tokens, Failures Samples }
 
 // Pace returns the result at a time.
 func (m *Meter) Pace(now time.Time) Pace {
 	return Pace{
-		Event:    m.Events.median(now),
-		Token:    m.Tokens.median(now),
-		Latest:   m.latest(now),
-		Response: m.Responses.median(now),
-		Failing:  len(m.Failures.recent(now)) >= minSamples,
+		Event:   m.Events.median(now),
+		Token:   m.Tokens.median(now),
+		Latest:  m.latest(now),
+		Failing: len(m.Failures.recent(now)) >= minSamples,
 	}
 }
 
@@ -141,13 +138,10 @@ func farSlowerBy(servers []Server, s Server) float64 {
 		return 0 // its peers may be running smaller models
 	}
 	threshold := float64(slowEvents)
-	factor := slowdown(servers, s, minEvent, func(p Pace) time.Duration { return p.Event })
+	factor := slowdown(servers, s, func(p Pace) time.Duration { return p.Event })
 	if factor == 0 {
 		threshold = slowResponses
-		factor = slowdown(servers, s, minEvent, func(p Pace) time.Duration { return p.Token })
-	}
-	if factor == 0 {
-		factor = slowdown(servers, s, minResponse, func(p Pace) time.Duration { return p.Response })
+		factor = slowdown(servers, s, func(p Pace) time.Duration { return p.Token })
 	}
 
 	if factor < threshold {
@@ -158,12 +152,13 @@ func farSlowerBy(servers []Server, s Server) float64 {
 
 // slowdown is the median ratio of a server's time to that of its peers, or 0. A lower weight
 // excuses it.
-func slowdown(servers []Server, s Server, floor time.Duration, of func(Pace) time.Duration) float64 {
+func slowdown(servers []Server, s Server, of func(Pace) time.Duration) float64 {
 	const maxPeers = 16
 	var ratios []float64
 	for i := 0; i < len(servers) && len(ratios) < maxPeers && of(s.Pace) > 0; i++ {
 		if peer := &servers[i]; peer.Node != s.Node && of(peer.Pace) > 0 {
-			ratios = append(ratios, float64(of(s.Pace))/float64(max(floor, of(peer.Pace)))*min(1, s.Weight/peer.Weight))
+			ratio := float64(of(s.Pace)) / float64(max(minEvent, of(peer.Pace)))
+			ratios = append(ratios, ratio*min(1, s.Weight/peer.Weight))
 		}
 	}
 	if len(ratios) == 0 {

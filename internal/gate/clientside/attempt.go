@@ -299,7 +299,7 @@ func (g *Gate) accept(
 	call.servedVisit = call.visit
 
 	// Read the other gate's headers before Accept removes them.
-	call.Result.RefusedByMember = dest.local == nil && res.Header.Get(protocol.HeaderRefusal) == protocol.RefusedClient
+	call.Result.RefusedByMember = refusedByMember(dest, res)
 	call.Result.MemberReason = res.Header.Get(protocol.HeaderReason)
 	load := res.Header.Get(protocol.HeaderLoad)
 	if dest.local != nil {
@@ -324,6 +324,11 @@ func (g *Gate) accept(
 		}
 	}
 	return nil
+}
+
+// refusedByMember reports whether a response is another gate's refusal of the client, and not the server's.
+func refusedByMember(dest target, res *http.Response) bool {
+	return dest.local == nil && res.Header.Get(protocol.HeaderRefusal) == protocol.RefusedClient
 }
 
 // sideChannel returns a channel to the server of an attempt, for the gate's own requests such as

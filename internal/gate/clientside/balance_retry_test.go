@@ -23,6 +23,7 @@ func TestBalance_AHealthyServersErrorIsTriedOnceElsewhere(t *testing.T) {
 		"local server":   {"n1", 500, 200},
 		"another server": {"n2", 502, 200},
 		"overloaded":     {"n3", 503, 200},
+		"too many":       {"n1 n2", 429, 200},
 		"all servers":    {"n1 n2 n3", 503, 503},
 	} {
 		t.Run(name, func(t *testing.T) {

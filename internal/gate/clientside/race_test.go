@@ -242,9 +242,7 @@ func TestCrashGuard_ASecondAttemptIsRefusedToo(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		first, second := newManual("n1"), newManual("n2")
 		s := newStalling(t, first, second)
-		digest := xxhash.NewWithSeed(xxhash.Sum64String("default" + gatetest.ChatPath))
-		_, _ = digest.WriteString(gatetest.Poison)
-		id := strconv.FormatUint(digest.Sum64(), 16)
+		id := strconv.FormatUint(xxhash.Sum64String("default"+gatetest.ChatPath+"?\n"+gatetest.Poison), 16)
 		for _, n := range s.entry.World.All() {
 			if n.ID == "n2" {
 				n.Shared.Suspects.Put(

@@ -238,7 +238,8 @@ func TestResume_WhileOtherRequestsFillTheBuffer(t *testing.T) {
 			old.Shared.Kept.Add(others)
 			defer old.Shared.Kept.Add(-others)
 
-			_, err := gatetest.Interrupted(t, old, gatetest.ChatPath, gatetest.Completion(gatetest.ChatPath, ""), func() {
+			request := gatetest.Completion(gatetest.ChatPath, "")
+			_, err := gatetest.Interrupted(t, old, gatetest.ChatPath, request, func() {
 				synctest.Wait()
 				w.Serve(next, 9)
 			})

@@ -32,5 +32,5 @@ func (g *Gate) raceStalled(
 // server too.
 func mayBeCause(attempt *exchange.Attempt, report balance.Report) bool {
 	// Other requests may have the same ID, such as the gate's own for this stream.
-	return attempt.Outputs() == 0 && report.Causes.Has(attempt.Request.ID)
+	return attempt.Outputs() == 0 && (report.OnlyStreams || report.Causes.Has(attempt.Request.ID))
 }

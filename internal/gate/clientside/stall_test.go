@@ -55,14 +55,16 @@ func newSpilling(t *testing.T, first, second http.Handler) *spilling {
 
 func TestStall_TheRequestThatMayBeTheCauseStays(t *testing.T) {
 	long := `{"messages":[{"role":"user","content":"` + strings.Repeat("word ", 1000) + `"}]}`
+	document := strings.Replace(long, "word", strings.Repeat("x", 20_000), 1)
 	for name, c := range map[string]struct {
-		body         string
-		mayBeWorking bool
-		stays        bool
+		body  string
+		stuck time.Duration
+		stays bool
 	}{
-		"a long prompt": {body: long, stays: true},
-		"the oldest at a server without counters": {body: "{}", mayBeWorking: true, stays: true},
-		"an ordinary request":                     {body: "{}"},
+		"a long prompt":            {body: long, stuck: 29 * time.Second, stays: true},
+		"a long prompt after 30 s": {body: long, stuck: 30 * time.Second},
+		"a document after 30 s":    {body: document, stuck: 30 * time.Second, stays: true},
+		"an ordinary request":      {body: "{}", stuck: 5 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -82,7 +84,7 @@ func TestStall_TheRequestThatMayBeTheCauseStays(t *testing.T) {
 				}
 
 				ejected := stalledStatus
-				ejected.Suspicion.MayBeWorking = c.mayBeWorking
+				ejected.Suspicion.Stuck = c.stuck
 				s.status.Store(&ejected)
 				wait.Elapse(8 * time.Second)
 				copies := len(second.arrived)
@@ -101,6 +103,25 @@ func TestStall_TheRequestThatMayBeTheCauseStays(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestStall_AShortOneKeepsRequestsWithoutOutput(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		first, second := newManual("n1"), newManual("n2")
+		s := newSpilling(t, first, second)
+		client := gatetest.Visit(t, s.entry)
+		client.Send(gatetest.RawRequest("POST", gatetest.ChatPath, "{}"))
+		<-first.arrived
+
+		suspicion := evidence.Suspicion{Stuck: 2 * time.Second, OnlyStreams: true}
+		s.status.Store(&serverside.InstanceStatus{Steps: 7, Suspicion: suspicion})
+		wait.Elapse(3 * time.Second)
+		if len(second.arrived) > 0 {
+			t.Error("the request was copied")
+		}
+		first.respond <- struct{}{}
+		client.Receives("POST", "n1")
+	})
 }
 
 func TestStall_TheCauseLeavesASpareThatYields(t *testing.T) {
@@ -159,13 +180,13 @@ func TestStall_AStreamWithOutputIsNotTheCauseThatHasItsID(t *testing.T) {
 			request := gatetest.RawRequest("POST", path, body)
 			gatetest.Visit(t, s.entry).Send(strings.Replace(request, "\r\n", "\r\nX-Request-Id: shared\r\n", 1))
 		}
-		send(gatetest.ChatPath+"?blocks", "{}")
+		send(gatetest.ChatPath+"?blocks", `{"prompt":"`+strings.Repeat("word ", 1000)+`"}`)
 		<-blocked.arrived
 		wait.Elapse(time.Second)
 		send(gatetest.ChatPath, checkedRequest)
 		wait.Elapse(4 * time.Second)
 
-		suspicion := evidence.Suspicion{Stuck: 5 * time.Second, MayBeWorking: true}
+		suspicion := evidence.Suspicion{Stuck: 5 * time.Second}
 		s.status.Store(&serverside.InstanceStatus{Steps: 7, Suspicion: suspicion})
 		wait.Elapse(10 * time.Second)
 		if second.checks.Load() == 0 {

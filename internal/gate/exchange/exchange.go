@@ -75,6 +75,8 @@ type Result struct {
 	Queued time.Duration
 	// Fault is what the latest server said if it ended the stream itself, or nil.
 	Fault *splice.FaultError
+	// EndedInError is set if the stream that this gate has sent reports a failure of its server.
+	EndedInError bool
 	// Restarted is set if a server started over after the client had some reasoning.
 	Restarted bool
 	// Unprotected is the first reason why the request would not have survived the loss of its

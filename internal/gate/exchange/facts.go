@@ -77,6 +77,8 @@ type Sender struct {
 	Examine bool
 	// Resends is set if the gate would send the request to another server.
 	Resends bool
+	// Moved is protocol.Digest.Moved.
+	Moved bool
 	// Detach is set if it lets the request finish on a former primary.
 	Detach bool
 	// Prefilled is protocol.HeaderPrefilled. An application gate's own probes have none.

@@ -5,7 +5,6 @@ package exchange
 import (
 	"fmt"
 	"net/http"
-	"strconv"
 	"time"
 
 	"github.com/hastate/hastate/internal/gate/inference"
@@ -48,7 +47,10 @@ func (e *Exchange) CheckServerKey(req *http.Request, channel func(*http.Request)
 	return nil
 }
 
-// CheckCrashes refuses a request that has crashed three servers. Otherwise it adds the request's
+// Moved reports whether the request comes from a server that was lost, or has waited for one.
+func (e *Exchange) Moved() bool { return e.Result.Retries > 0 || e.From.Moved }
+
+// CheckCrashes refuses a request that has crashed servers. Otherwise it adds the request's
 // digest to toGate, the headers of an attempt at another gate. toGate is nil for a local attempt.
 func (e *Exchange) CheckCrashes(toGate http.Header) *protocol.Failure {
 	if e.Digest == "" {
@@ -57,7 +59,7 @@ func (e *Exchange) CheckCrashes(toGate http.Header) *protocol.Failure {
 	record := e.Config.Suspects.Get(e.Digest, time.Now())
 	if !record.Refused {
 		if toGate != nil {
-			toGate.Set(protocol.HeaderDigest, e.Digest+";"+strconv.Itoa(int(record.Level())))
+			toGate.Set(protocol.HeaderDigest, protocol.Digest{ID: e.Digest, Moved: e.Moved()}.Encode())
 		}
 		return nil
 	}
@@ -71,7 +73,7 @@ func (e *Exchange) CheckCrashes(toGate http.Header) *protocol.Failure {
 		Status: http.StatusBadRequest,
 		Code:   "request_crashes_server",
 		Reason: fmt.Sprintf(
-			"this request has crashed the model server three times, and is refused for another %v: "+
+			"this request has crashed the model server several times, and is refused for another %v: "+
 				"change it, or have the operator check the server's logs",
 			time.Until(record.Expires).Round(time.Second)),
 	})

@@ -34,7 +34,7 @@ const (
 	HeaderDetach = "X-Ha-Detach"
 	// HeaderLastTry says that the sender cannot repeat the request.
 	HeaderLastTry = "X-Ha-Last-Try"
-	// HeaderDigest is the body's digest, and the attempts.SuspectLevel that the sender knows.
+	// HeaderDigest is a Digest.
 	HeaderDigest = "X-Ha-Request"
 	// HeaderRewriteHost has the receiver send the server its own address as Host.
 	HeaderRewriteHost = "X-Ha-Rewrite-Host"

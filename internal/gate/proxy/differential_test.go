@@ -333,8 +333,8 @@ func (names documentedHeaders) compare(direct, gated observation, base string, s
 		}
 	}
 
-	mayRepeat := stateless &&
-		(direct.got.status == http.StatusInternalServerError || direct.got.status == http.StatusNotFound)
+	triedElsewhere := []int{http.StatusInternalServerError, http.StatusNotFound, http.StatusTooManyRequests}
+	mayRepeat := stateless && slices.Contains(triedElsewhere, direct.got.status)
 	if !mayRepeat || len(gated.seen) == 0 {
 		same("the number of requests at the server", len(direct.seen), len(gated.seen))
 	}

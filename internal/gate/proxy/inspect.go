@@ -5,10 +5,6 @@ package proxy
 import (
 	"cmp"
 	"net/http"
-	"strconv"
-	"strings"
-
-	"github.com/cespare/xxhash/v2"
 
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/gate/protocol"
@@ -128,25 +124,4 @@ func (call *request) describe(header http.Header, body []byte, fields *reqinfo.F
 	if call.Balance != "" && !call.FromGate() {
 		call.Info.SetPlacement(header, body, fields, kind)
 	}
-}
-
-// checkCrashes identifies a request that runs the model by a digest, and refuses it if it has
-// crashed servers.
-func (c *content) checkCrashes() *protocol.Failure {
-	call := c.call
-	usesModel := call.Info.NeedsEngine || call.Info.ModelSpecific
-	hasWholeBody := call.Info.Kept && call.Body != nil
-	switch {
-	case call.Trusted():
-		// Take the digest from the sending member, because a continuation has another body than the
-		// client's request. The header is DIGEST;LEVEL.
-		call.Digest, _, _ = strings.Cut(c.r.Header.Get(protocol.HeaderDigest), ";")
-	case usesModel && hasWholeBody:
-		body, _ := call.Body.Whole(call.Length)
-		seed := xxhash.Sum64String(call.Group + call.Info.CleanPath)
-		digest := xxhash.NewWithSeed(seed)
-		_, _ = digest.Write(body) // it never fails
-		call.Digest = strconv.FormatUint(digest.Sum64(), 16)
-	}
-	return call.CheckCrashes(nil) // nil: there is no attempt yet whose headers need the digest
 }

@@ -108,6 +108,7 @@ func senderOf(header http.Header) exchange.Sender {
 		Origin:     header.Get(protocol.HeaderOrigin),
 		Placement:  protocol.ReadPlacement(header),
 		AsFallback: header.Get(protocol.HeaderFallback) != "",
+		Moved:      protocol.ReadDigest(header).Moved,
 		Prefilled:  header.Get(protocol.HeaderPrefilled),
 		Detach:     header.Get(protocol.HeaderDetach) != "",
 		Examine:    header.Get(protocol.HeaderExamine) != "",

@@ -37,12 +37,18 @@ func newCrashingPool(t *testing.T, change ...func(*proxy.Config)) *crashingPool 
 	p := &crashingPool{}
 	p.nodes = gatetest.NewPool(t, proxy.BalanceSpread, func(id string, w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
-		if strings.Contains(string(body), "poison") && !p.cured.Load() {
+		input := string(body) + r.URL.RawQuery
+		if strings.Contains(input, "poison") && !p.cured.Load() {
 			for _, n := range p.nodes { // real servers crash more slowly than records spread
 				n.ServerSide.AwaitCrashChecks()
 			}
 			p.crashes.Add(1)
 			p.down.Store(id, true)
+			if strings.Contains(input, `"stream":true`) { // as vLLM does
+				const events = `data: {"error":{"message":"EngineDeadError","code":500}}` + "\n\ndata: [DONE]\n\n"
+				gatetest.Respond(w, r, "text/event-stream", events)
+				return
+			}
 			panic(http.ErrAbortHandler)
 		}
 		if strings.HasPrefix(r.URL.Path, "/health") {
@@ -94,19 +100,50 @@ func (p *crashingPool) warnings() (lines []string) {
 	return lines
 }
 
-func TestCrashGuard_RefusesAfterTheThirdCrashAtAnyGate(t *testing.T) {
+func TestCrashGuard_RefusesARequestThatRanAloneAtAnyGate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newCrashingPool(t)
 		first := p.witness(t, "w1")
-		p.send(t, first, gatetest.Poison, http.StatusServiceUnavailable, "", 3)
+		p.send(t, first, gatetest.Poison, http.StatusBadRequest, "request_crashes_server", 2)
 		p.restart()
 		for _, entry := range []*gatetest.Node{first, p.witness(t, "w2"), p.nodes[0]} {
-			p.send(t, entry, gatetest.Poison, http.StatusBadRequest, "request_crashes_server", 3)
-			p.send(t, entry, `{"messages":[]}`, http.StatusOK, "", 3)
+			p.send(t, entry, gatetest.Poison, http.StatusBadRequest, "request_crashes_server", 2)
+			p.send(t, entry, `{"messages":[]}`, http.StatusOK, "", 2)
 		}
 		got := strings.Join(p.warnings(), "\n")
-		if !strings.Contains(got, `key "web" that crashed three`) || strings.Contains(got, "secret") {
+		if !strings.Contains(got, `key "web" that crashed model`) || strings.Contains(got, "secret") {
 			t.Errorf("warnings: %s", got)
+		}
+	})
+}
+
+func TestCrashGuard_ACrashInsideAStream(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const fatal = `{"stream":true,"messages":[{"role":"user","content":"poison"}]}`
+		p := newCrashingPool(t)
+		entry := p.witness(t, "w1")
+		_, text, err := gatetest.TryAsk(t, entry, "POST", gatetest.ChatPath, fatal, "X-Api-Key", "k1")
+		if err == nil || !strings.Contains(text, "has crashed the model server") {
+			t.Errorf("%v after %s", err, text)
+		}
+		p.restart()
+		p.send(t, entry, fatal, http.StatusBadRequest, "request_crashes_server", 2)
+	})
+}
+
+func TestCrashGuard_RefusesNoOtherInput(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newCrashingPool(t)
+		entry := p.witness(t, "w1")
+		for _, c := range []struct {
+			query string
+			want  int
+		}{{"?q=poison", 400}, {"?q=poison", 400}, {"?q=water", 200}} {
+			res, text := gatetest.Ask(t, entry, "POST", gatetest.ChatPath+c.query, "{}", "X-Api-Key", "k1")
+			if res.StatusCode != c.want {
+				t.Errorf("%s: %d %s", c.query, res.StatusCode, text)
+			}
+			p.restart()
 		}
 	})
 }

@@ -4,20 +4,16 @@ package serverside
 
 import (
 	"context"
-	"errors"
-	"net/http"
-	"slices"
 	"sync"
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/gate/attempts"
-	"github.com/hastate/hastate/internal/gate/exchange"
-	"github.com/hastate/hastate/internal/gate/protocol"
 )
 
 // Each crash of a server counts for all of its requests. One that was there for two is a suspect, and
 // suspects start one at a time. If the server then crashes in a suspect's turn, that one is the cause.
+// attempts.SuspectRecord has the rules for that.
 
 const (
 	// crashGrace is how long after a lost attempt a server may be dead without health checks knowing
@@ -53,6 +49,7 @@ type crashes struct {
 	waiting int
 	// full is set if the server has had a queue while they waited. Other requests then wait for their turns.
 	full bool
+	load load
 }
 
 // crashFacts is what a visit knows about its part in a crash.
@@ -61,9 +58,15 @@ type crashFacts struct {
 	counts bool
 	// earlier is the request's record at that time.
 	earlier attempts.SuspectRecord
+	// startedAt is when the server got it, or zero.
+	startedAt time.Time
+	// running is set from then until the visit ends.
+	running bool
+	// moved is exchange.Exchange.Moved at that time.
+	moved bool
 	// soleStart is crashes.started at that time if the server had no other request, and otherwise 0.
 	soleStart uint64
-	// firstOutput is when a suspect had its first output, or zero.
+	// firstOutput is when it had its first output, or zero.
 	firstOutput time.Time
 	// endedInTurn is set if the visit has ended before its turn did.
 	endedInTurn bool
@@ -131,6 +134,8 @@ func (v *Visit) tryStart() bool {
 		state.full = false
 	}
 	switch {
+	case state.load.isFull(now, &v.request.Config.Suspects):
+		return false
 	case v.isSuspect() && state.whoseTurn(now) == nil:
 		state.inTurn = v
 		state.startedAt = now
@@ -139,6 +144,10 @@ func (v *Visit) tryStart() bool {
 	}
 
 	state.started++
+	v.crash.moved = v.request.Moved()
+	state.load.enter(now, v.crash.moved)
+	v.crash.startedAt = now
+	v.crash.running = true
 	v.crash.counts = now.After(state.graceUntil)
 	if count.Leased+count.Balanced+count.Unleased == 1 {
 		v.crash.soleStart = state.started
@@ -148,12 +157,25 @@ func (v *Visit) tryStart() bool {
 
 // noteSuspectOutput ends the turn of a suspect whose output has flowed for a while.
 func (v *Visit) noteSuspectOutput() {
-	switch {
-	case v.crash.firstOutput.IsZero():
-		v.crash.firstOutput = time.Now()
-	case time.Since(v.crash.firstOutput) >= streamTurn:
+	if v.hasFlowed() {
 		v.endTurn()
 	}
+}
+
+func (v *Visit) hasFlowed() bool {
+	return !v.crash.firstOutput.IsZero() && time.Since(v.crash.firstOutput) >= streamTurn
+}
+
+// leave takes the visit out of the server's load.
+func (v *Visit) leave() {
+	if !v.crash.running {
+		return
+	}
+	v.crash.running = false
+	state := &v.server.crashes
+	state.mu.Lock()
+	defer state.mu.Unlock()
+	state.load.leave(time.Now(), v.crash.moved)
 }
 
 // endTurn lets the next suspect start, and reports whether it was still the visit's turn.
@@ -169,124 +191,4 @@ func (v *Visit) endTurn() bool {
 	}
 	state.inTurn = nil
 	return true
-}
-
-// Ending tells the crash guard how the request has ended, if v is its last visit. A failure may
-// count as a crash, and a success erases the request's earlier crashes. It must precede End, which
-// lets the next request in. v may be nil.
-func (v *Visit) Ending(outcome exchange.Outcome) {
-	if v == nil {
-		return
-	}
-	status := v.request.Result.Status
-	clientAtFault := !outcome.Waiting || v.request.Slow.Load()
-	noResponse := status == 0
-	failed := !outcome.Complete || noResponse || status >= http.StatusInternalServerError
-
-	switch {
-	case failed && !clientAtFault:
-		v.Lost()
-	case outcome.Complete && status/100 == 2:
-		v.clearCrashes()
-	}
-}
-
-// Lost handles a failed attempt. If the server turns out to be down, that counts as a crash for the
-// request. The gates at the group's other servers are told, and any other gate learns it from their
-// refusals. v may be nil.
-func (v *Visit) Lost() {
-	if v == nil || v.request.Digest == "" {
-		return
-	}
-	cause := v.attempt.Cause()
-	if cause != nil && !errors.Is(cause, exchange.ErrServerFailed) {
-		return
-	}
-	counts, singledOut := v.partInCrash()
-	if !counts {
-		return
-	}
-
-	// Confirm the crash in the background, so that no retry waits for the health check.
-	server := v.server
-	server.gate.crashChecks.Go(func() {
-		knownToHaveFailed := cause != nil
-		if knownToHaveFailed || server.Down() {
-			v.recordCrash(singledOut)
-		}
-	})
-}
-
-// Down reports whether the server fails a health check now. One that only blocks while it works does not.
-func (s *Server) Down() bool {
-	channel := s.channel()
-	channel.Header.Set(protocol.HeaderGroup, s.Group)
-	channel.Checks = &s.gate.cfg.HealthChecks
-	health := channel.Health(context.Background())
-	return health >= http.StatusInternalServerError && health != http.StatusGatewayTimeout
-}
-
-// partInCrash reports whether a crash that has just happened counts for the request, and whether no
-// other request could have caused it. It counts at most once for a visit.
-func (v *Visit) partInCrash() (counts, singledOut bool) {
-	state := &v.server.crashes
-	state.mu.Lock()
-	defer state.mu.Unlock()
-
-	now := time.Now()
-	if !v.crash.counts {
-		return false, false
-	}
-	v.crash.counts = false
-	state.graceUntil = now.Add(crashGrace)
-
-	ranAlone := v.crash.soleStart == state.started
-	return true, ranAlone || v.crash.endedInTurn || state.whoseTurn(now) == v
-}
-
-// recordCrash adds this node to those whose server has crashed with the request. The record of the
-// crash before may have come only after the request itself.
-func (v *Visit) recordCrash(singledOut bool) {
-	cfg := v.server.gate.cfg
-	known := cfg.Suspects.Get(v.request.Digest, time.Now())
-	crashes := len(known.Nodes)
-	countedForEqualRequest := crashes > len(v.crash.earlier.Nodes) && known.Nodes[crashes-1] == cfg.Node
-	if known.Refused || countedForEqualRequest {
-		return
-	}
-
-	record := known.With(cfg.Node, singledOut, time.Now())
-	record.Group = v.server.Group
-	record.Key = v.request.KeyName
-	v.server.publish(record, record.Nodes)
-}
-
-// clearCrashes erases the record of a request that has succeeded.
-func (v *Visit) clearCrashes() {
-	gate := v.server.gate
-	old := gate.cfg.Suspects.Get(v.request.Digest, time.Now())
-	if len(old.Nodes) == 0 {
-		return
-	}
-	gate.crashChecks.Go(func() { v.server.publish(attempts.SuspectRecord{ID: old.ID}, old.Nodes) })
-}
-
-// publish stores a record, and sends it to the given nodes and to those of the group's ready
-// servers.
-func (s *Server) publish(record attempts.SuspectRecord, nodes []string) {
-	cfg := s.gate.cfg
-	cfg.Suspects.Put(record, time.Now())
-
-	recipients := slices.Concat(nodes, cfg.Cluster.Standbys(s.Group))
-	recipients = append(recipients, cfg.Cluster.Primary(s.Group).Node)
-	slices.Sort(recipients)
-	for _, node := range slices.Compact(recipients) {
-		if node == "" || node == cfg.Node {
-			continue
-		}
-		channel := cfg.Peers.Endpoint(node, s.Group, protocol.HeaderSuspect, record.Encode(time.Now()))
-		s.gate.crashChecks.Go(func() {
-			_, _, _ = channel.Do(context.Background(), protocol.ReportTimeout, http.MethodGet, "/", nil)
-		})
-	}
 }

@@ -46,6 +46,7 @@
 //   - pulse.go: what the health checks learn about its requests
 //   - stall.go: the requests that a stalled server may be working on
 //   - answers.go, bad_answers.go: evidence that it answers wrongly
-//   - error_rate.go, crashes.go: evidence that it fails or has crashed
+//   - error_rate.go: evidence that it fails
+//   - crashes.go, crash_records.go, crash_load.go: the request or the load that crashes it
 //   - warm.go: warming a standby's prefix cache
 package serverside

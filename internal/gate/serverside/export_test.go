@@ -2,7 +2,11 @@
 
 package serverside
 
-import "time"
+import (
+	"time"
+
+	"github.com/hastate/hastate/internal/gate/attempts"
+)
 
 // AwaitCrashChecks waits until the gate has recorded its crashes and told the other gates.
 func (g *Gate) AwaitCrashChecks() {
@@ -18,8 +22,9 @@ func (s *Server) RenewCrashGrace() { s.setCrashGrace(time.Now().Add(crashGrace))
 // SuspectAllRequests records two crashes for each request that the server has.
 func (s *Server) SuspectAllRequests() {
 	table, now := &s.gate.cfg.Suspects, time.Now()
+	crash := attempts.Crash{Node: "a"}
 	for _, attempt := range s.runningAttempts() {
-		table.Put(table.Get(attempt.Request.Digest, now).With("a", false, now).With("b", false, now), now)
+		table.Put(table.Get(attempt.Request.Digest, now).With(crash, now).With(crash, now), now)
 	}
 }
 

@@ -29,13 +29,10 @@ func (v *Visit) measure(res *http.Response) {
 	}
 	slots.meter.Failures = nil
 
-	// Time a stream by its events, and a response without generated text as a whole. watchAnswer
-	// times other text by its tokens. began is zero if the request may have waited in the server's
-	// queue, and such a response is not timed.
+	// Time a stream by its events. watchAnswer times other text by its tokens. The time of any other
+	// response says more about its request than about the server.
 	if info.Generates && info.Dialect.Frames(res) {
 		exchange.SetReader(res, &pacedStream{Reader: res.Body, slots: slots})
-	} else if !info.Generates && !v.began.IsZero() {
-		slots.meter.Responses.Add(now, now.Sub(v.began))
 	}
 	// A request that generates no text takes a single batch: see adjustWindow.
 	if info.RunsModel && !info.Generates {

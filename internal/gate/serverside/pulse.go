@@ -29,20 +29,22 @@ func (s *Server) Work() evidence.Work {
 		Responses:   s.responses.Load(),
 		GoodAnswers: s.goodAnswers.Load(),
 		Jobs:        s.jobs.Load(),
+		Refusals:    s.refusals.Load(),
+
+		LongestAnswered: time.Duration(s.longestAnswered.Load()),
 		// Warming counts, so that a canary that waits behind it is not taken for a failure.
 		Busy: s.warming.Busy(),
 	}
 	work.BadAnswers, work.LastFailed = s.badAnswers.read()
 
 	running := s.runningAttempts()
-	oldest := oldestUnstreamed(running)
 	for _, attempt := range running {
 		if attempt.Request.Info.SkipsEngine {
 			continue
 		}
 		addAttempt(&work, attempt, now)
 		if waitsForEngine(attempt) {
-			addWait(&work, attempt, attempt == oldest, now)
+			addWait(&work, attempt, now)
 		}
 	}
 
@@ -87,8 +89,8 @@ func waitsForEngine(attempt *exchange.Attempt) bool {
 	return request.Info.NeedsEngine && !mayBeQuiet && attempt.WaitingSince() != 0
 }
 
-// addWait adds the wait of an attempt to work. isOldest is set for the result of oldestUnstreamed.
-func addWait(work *evidence.Work, attempt *exchange.Attempt, isOldest bool, now time.Time) {
+// addWait adds the wait of an attempt to work.
+func addWait(work *evidence.Work, attempt *exchange.Attempt, now time.Time) {
 	info := &attempt.Request.Info
 	waited := waitOf(attempt, now)
 	work.Waiting++
@@ -100,14 +102,12 @@ func addWait(work *evidence.Work, attempt *exchange.Attempt, isOldest bool, now 
 	}
 
 	switch {
-	case isOldest:
-		work.WaitsForText = info.Generates
 	case attempt.Outputs() > 0 && info.HasTools: // the server may be holding a tool call back
+		work.ToolPause = max(work.ToolPause, waited)
 	case attempt.Outputs() > 0 && info.Streams:
 		work.StreamPause = max(work.StreamPause, waited)
-		fallthrough
-	default:
-		work.OtherWait = max(work.OtherWait, waited)
+	case info.Generates:
+		work.TextWait = max(work.TextWait, waited)
 	}
 }
 
@@ -146,7 +146,7 @@ func movesWithLease(attempt *exchange.Attempt) bool {
 // canYield reports whether requests wait under the server's lease, and the role of primary can move
 // without losing one, passing on one that may be the cause of a stall, or killing the server.
 func (s *Server) canYield(running []*exchange.Attempt, now time.Time) bool {
-	large := s.unusuallyLarge(running)
+	large := s.likelyCause(running, s.status())
 	heldUp := false
 	for _, attempt := range running {
 		if attempt.Kind() != attempts.Leased || attempt.Request.Info.SkipsEngine {
@@ -181,6 +181,8 @@ func (v *Visit) noteStatus(status int) {
 		v.server.parts.Add(1)
 	case status < http.StatusMultipleChoices && !info.Generates:
 		v.server.badAnswers.addGood(v.attempt.Began()) // generated text is judged as it passes
+	case status == http.StatusTooManyRequests, status == http.StatusServiceUnavailable:
+		v.server.refusals.Add(1)
 	case status == http.StatusInternalServerError && !v.badInput:
 		v.noteError()
 	case status == http.StatusNotFound && info.Generates: // its model's files may be gone

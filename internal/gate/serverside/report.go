@@ -44,9 +44,13 @@ func (s *Server) reportWithoutPace() balance.Report {
 		Weight:        cmp.Or(s.Weight, 1),
 		StoresNothing: s.storesNothing.Load(),
 		PriorityOrder: s.priorityOrder.Load(),
+		Doubtful:      status.Suspicion.Doubtful,
 		Stalled:       status.stalled(),
+		OnlyStreams:   status.Suspicion.OnlyStreams,
 		Slowed:        status.Suspicion.Slowed,
 		Wrong:         status.Suspicion.Wrong != "",
+
+		LongestAnswered: status.Suspicion.LongestAnswered,
 	}
 	if report.Stalled {
 		report.Causes = s.causes(status)
@@ -55,6 +59,7 @@ func (s *Server) reportWithoutPace() balance.Report {
 	report.Draining = s.demoting() || status.Isolated || s.slots.withdrawn.Load() > 0
 	report.Accepting = s.Ready() && !report.Draining && s.slots.cordoned.Load() == 0
 	s.addModels(&report, status)
+	survived := s.survivedLoad()
 
 	// Add the measurements.
 	s.slots.mu.Lock()
@@ -72,6 +77,10 @@ func (s *Server) reportWithoutPace() balance.Report {
 	}
 	report.Unlimited = min(s.slots.unlimited, report.Running) + s.slots.inherited.atMost
 	s.adjustWindow(&report, now)
+	if survived > 0 && (report.Window == 0 || survived <= report.Window) {
+		report.Window = survived
+		report.Learned = false
+	}
 	return report
 }
 
@@ -143,7 +152,7 @@ func (s *Server) Load(member bool) *pb.ServerLoad {
 		Running:  uint32(sent - waiting),
 		Waiting:  uint32(waiting),
 		Requests: s.recent.Sum(),
-		InPool:   member && report.Accepting && !report.Stalled && !report.Wrong,
+		InPool:   member && report.Accepting && (!report.Stalled || report.OnlyStreams) && !report.Wrong,
 		Failing:  report.Failing,
 	}
 }

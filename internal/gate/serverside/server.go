@@ -138,6 +138,10 @@ type Server struct {
 	lastText atomic.Int64
 	// jobs is evidence.Work.Jobs.
 	jobs atomic.Uint64
+	// refusals is evidence.Work.Refusals.
+	refusals atomic.Uint64
+	// longestAnswered is evidence.Work.LongestAnswered.
+	longestAnswered atomic.Int64
 	// largestAnswered is the size in bytes of the largest request that has had output.
 	largestAnswered atomic.Int64
 	// crashes finds the request that crashes the server.

@@ -3,12 +3,21 @@
 package serverside
 
 import (
+	"time"
+
 	"github.com/hastate/hastate/internal/gate/balance"
 	"github.com/hastate/hastate/internal/gate/exchange"
 )
 
-// minLargeRequest is the size in bytes up to which each request is ordinary.
-const minLargeRequest = 1 << 10
+const (
+	// minLargeRequest is the size in bytes up to which each request is ordinary.
+	minLargeRequest = 1 << 10
+	// causeStays is for how long a stall keeps the request that may have caused it.
+	causeStays = 30 * time.Second
+	// slowReading is the time per byte of a prompt on a CPU. A request that would take longer than
+	// causeStays at that speed stays longer, or one long prompt would stop all servers.
+	slowReading = 3 * time.Millisecond
+)
 
 // stalled reports whether the health checks have ejected the server because it makes no progress.
 func (s InstanceStatus) stalled() bool {
@@ -20,19 +29,15 @@ func (s *Server) causes(status InstanceStatus) (causes balance.Causes) {
 	if s.slots.yielding.Load() {
 		return "" // all requests have to leave
 	}
-	running := s.runningAttempts()
-	if large := s.unusuallyLarge(running); large != nil {
-		causes = causes.With(large.Request.ID)
-	}
-	if oldest := oldestUnstreamed(running); oldest != nil && status.Suspicion.MayBeWorking {
-		causes = causes.With(oldest.Request.ID)
+	if cause := s.likelyCause(s.runningAttempts(), status); cause != nil {
+		causes = causes.With(cause.Request.ID)
 	}
 	return causes
 }
 
-// unusuallyLarge returns the largest request without output, if it has more than twice the size of
-// any that the server has answered. Otherwise it returns nil.
-func (s *Server) unusuallyLarge(running []*exchange.Attempt) (largest *exchange.Attempt) {
+// likelyCause returns the request that could stall the next server too, or nil. That is the largest
+// one without output, if it has more than twice the size of any that the server has answered.
+func (s *Server) likelyCause(running []*exchange.Attempt, status InstanceStatus) (largest *exchange.Attempt) {
 	size := max(minLargeRequest, 2*s.largestAnswered.Load())
 	for _, attempt := range running {
 		if awaitsFirstOutput(attempt) && attempt.Request.Length > size {
@@ -40,30 +45,35 @@ func (s *Server) unusuallyLarge(running []*exchange.Attempt) (largest *exchange.
 			size = attempt.Request.Length
 		}
 	}
-	return largest
-}
-
-// oldestUnstreamed returns the request that a server would be working on unseen if it took them in
-// turn, or nil.
-func oldestUnstreamed(running []*exchange.Attempt) (oldest *exchange.Attempt) {
-	for _, attempt := range running {
-		isOlder := oldest == nil || attempt.Began().Before(oldest.Began())
-		if isOlder && awaitsFirstOutput(attempt) && !attempt.Request.Info.Streams {
-			oldest = attempt
-		}
+	if status.Suspicion.Stuck >= max(causeStays, time.Duration(size)*slowReading) {
+		return nil
 	}
-	return oldest
+	return largest
 }
 
 func awaitsFirstOutput(attempt *exchange.Attempt) bool {
 	return waitsForEngine(attempt) && attempt.Outputs() == 0
 }
 
-// noteAnswered records the size of a request that has had its first output. One that has stalled
-// the server does not make its size ordinary.
+// noteAnswered records the wait and the size of a request that has had its first output. One that
+// has stalled the server does not make its size ordinary.
 func (v *Visit) noteAnswered() {
 	server := v.server
+	now := time.Now()
+	v.crash.firstOutput = now
+	server.NoteAnsweredAfter(min(now.Sub(v.attempt.SentAt()), now.Sub(v.request.Upload.LastProgress(now))))
 	if v.request.Length > server.largestAnswered.Load() && !server.status().stalled() {
 		server.largestAnswered.Store(v.request.Length)
+	}
+}
+
+// NoteAnsweredAfter records how long a request has waited for this server or another of its model,
+// with a good end. s may be nil.
+func (s *Server) NoteAnsweredAfter(wait time.Duration) {
+	for s != nil {
+		longest := s.longestAnswered.Load()
+		if int64(wait) <= longest || s.longestAnswered.CompareAndSwap(longest, int64(wait)) {
+			return
+		}
 	}
 }

@@ -227,6 +227,7 @@ func (v *Visit) End() {
 	if v.endTurn() {
 		v.crash.endedInTurn = true
 	}
+	v.leave()
 	if v.resumeWarming != nil {
 		v.resumeWarming()
 		v.resumeWarming = nil

@@ -3,6 +3,7 @@
 package stream
 
 import (
+	"bytes"
 	"errors"
 	"io"
 	"strings"
@@ -34,6 +35,9 @@ func (e *ending) observe(event *Event) error {
 		return nil
 	}
 	data := event.Data()
+	if e.isError(data) {
+		e.request.Result.EndedInError = true
+	}
 	if e.isAbort(data) {
 		*event = Event{}
 		return exchange.ErrAborted
@@ -56,6 +60,12 @@ func (e *ending) observe(event *Event) error {
 		e.jsonRPC = isJSONRPC(data)
 	}
 	return nil
+}
+
+// isError reports whether an event says that its server has failed.
+func (e *ending) isError(data []byte) bool {
+	mayBeError := bytes.Contains(data, []byte(`"error"`)) || bytes.Contains(data, []byte(`"abort"`))
+	return mayBeError && !e.generic && e.dialect.Decode(string(data)).Fault
 }
 
 // isAbort reports whether an event reports an abort in a way that SDKs take for a normal ending.
@@ -94,6 +104,9 @@ func (e *ending) finish(err error, rest []byte, midEvent bool) ([]byte, error) {
 	// the connection.
 	if string(rest) == "[DONE]" || jsonscan.ValidBytes(rest) {
 		_, needsMore = e.progress(rest) // the final event lacks only its terminator
+	}
+	if needsMore {
+		e.request.Result.EndedInError = true
 	}
 	if needsMore && forClient {
 		return e.reportCut(io.ErrUnexpectedEOF, midEvent), io.ErrUnexpectedEOF

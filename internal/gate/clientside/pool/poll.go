@@ -113,6 +113,9 @@ func (p *Pool) Refresh(now time.Time) (active bool) {
 	p.refreshed = now
 
 	servers := p.Servers()
+	for _, server := range servers {
+		p.local.NoteAnsweredAfter(server.LongestAnswered)
+	}
 	followsOthers := p.idleFor(now) < sharedIdleAfter && balance.AnyShared(servers)
 	p.pollRound(servers, active || followsOthers)
 	p.updateUsualSize(len(servers), elapsed)

@@ -50,6 +50,9 @@ func (r *Request) NoteResponse(node string, status int, engineFailed func() bool
 	case status == http.StatusNotFound && r.exchange.Info.ModelName != "":
 		// Another server may have the model.
 		r.refusals.nodes = append(before.nodes, node)
+	case status == http.StatusTooManyRequests:
+		// Another server may have room.
+		r.refusals.nodes = append(before.nodes, node)
 	case status == http.StatusBadRequest && report.Context > 0 && r.exchange.NeedsSlot():
 		// Servers do not agree on how to say that a prompt is too long, so any 400 may mean that.
 		r.refusals.contextLength = report.Context

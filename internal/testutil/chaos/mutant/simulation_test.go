@@ -102,7 +102,7 @@ var simulationMutants = []Mutant{
 		Name:    "crashes-one-more-server",
 		Faults:  withFaults,
 		Check:   "a request crashes more than three servers",
-		Changes: replace("internal/gate/attempts/suspects.go", "(singledOut && r.Level() == Suspect)", "false"),
+		Changes: replace("internal/gate/attempts/suspects.go", "r.Refused || r.isProvenBy(crash)", "false"),
 	},
 	{
 		Name:   "ignores-cancellation",

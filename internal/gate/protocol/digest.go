@@ -1,0 +1,39 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package protocol
+
+import (
+	"net/http"
+	"strings"
+)
+
+const (
+	// maxDigest is the length of the longest Digest.ID.
+	maxDigest = 16
+	movedMark = "moved"
+)
+
+// Digest is what a server's gate needs to find the cause of a crash.
+type Digest struct {
+	// ID identifies what the client has sent, also in a continuation.
+	ID string
+	// Moved is set if the request comes from a server that was lost, or has waited for one.
+	Moved bool
+}
+
+// Encode returns the value of HeaderDigest.
+func (d Digest) Encode() string {
+	if d.Moved {
+		return d.ID + ";" + movedMark
+	}
+	return d.ID
+}
+
+// ReadDigest returns the digest in a request's headers, or the zero value.
+func ReadDigest(header http.Header) Digest {
+	id, mark, _ := strings.Cut(header.Get(HeaderDigest), ";")
+	if len(id) > maxDigest {
+		return Digest{}
+	}
+	return Digest{ID: id, Moved: mark == movedMark}
+}
