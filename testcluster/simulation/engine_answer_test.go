@@ -67,8 +67,13 @@ func (e *engine) generate(w http.ResponseWriter, r *http.Request, request *engin
 	var wrong string
 	e.change(func() { wrong = e.defect.kind })
 	switch {
+	case wrong == refusals:
+		w.WriteHeader(http.StatusTooManyRequests)
+		fmt.Fprint(w, `{"error":{"message":"the server is busy","code":429}}`)
+		return
 	case wrong == serverErrors:
-		res.record(func(d *delivery) { d.rejected = true })
+		isDead := e.isDead() // the gate must hide that error
+		res.record(func(d *delivery) { d.rejected = !isDead })
 		w.WriteHeader(http.StatusInternalServerError)
 		fmt.Fprint(w, `{"error":{"message":"CUDA error","type":"InternalServerError","code":500}}`)
 		return
@@ -164,7 +169,10 @@ func (r *response) stream(ctx context.Context) {
 	buffered := max(r.first, r.end-r.sequence.toolCall)
 	for i := r.first; i < r.first+r.steps(); i++ {
 		_ = http.NewResponseController(r.ResponseWriter).Flush()
-		await(ctx, r.sequence.progress)
+		if !r.awaitToken(ctx) {
+			fmt.Fprint(r, `data: {"error":{"message":"EngineDeadError","code":500}}`+"\n\ndata: [DONE]\n\n")
+			return
+		}
 		r.engine.awaitFrontEnd(ctx)
 		if i < buffered {
 			r.noteOutput()
@@ -185,6 +193,18 @@ func (r *response) stream(ctx context.Context) {
 		fmt.Fprintf(r, `data: {"id":"c","choices":[],%s}`+"\n\n", r.usage())
 	}
 	fmt.Fprint(r, "data: [DONE]\n\n")
+}
+
+// awaitToken is await for the next token. It reports false if the engine dies first.
+func (r *response) awaitToken(ctx context.Context) bool {
+	select {
+	case <-r.sequence.progress:
+		return true
+	case <-r.engine.death():
+		return false
+	case <-ctx.Done():
+		panic(http.ErrAbortHandler)
+	}
 }
 
 func (r *response) writeText(text, finish string) {

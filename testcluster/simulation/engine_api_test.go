@@ -161,6 +161,9 @@ const jobHeader = "X-Job"
 func (e *engine) serveVLLM(w http.ResponseWriter, path string, q *engineRequest) {
 	switch path {
 	case "/health":
+		if e.isDead() {
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
 	case "/metrics":
 		e.writeMetrics(w)
 	case "/tokenize":

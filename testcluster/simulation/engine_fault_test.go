@@ -106,6 +106,57 @@ func (e *engine) awaitBacklog(ctx context.Context) {
 	}
 }
 
+func (q *sequence) usesCPU() bool { return q.id != noJob && (!q.waitsForIO || q.parsing > 0) }
+
+// crashWith crashes the server a moment after a fatal job has started, and returns when it is back.
+func (e *engine) crashWith(id int) {
+	if retry.Sleep(e.run.ctx, fuse) != nil {
+		return
+	}
+	if e.run.engine.reportsCrash {
+		e.reportCrash()
+	}
+	if e.stop() {
+		e.run.note(noJob, "%s crashes with job %d", e.name, id)
+		e.run.checkCrash(id)
+		e.startAfter(e.run.engine.restart)
+	}
+}
+
+// reportCrash keeps the front end of a dead engine up for a moment, as vLLM does.
+func (e *engine) reportCrash() {
+	e.change(func() {
+		if e.defect.kind == "" {
+			e.defect = defect{kind: serverErrors}
+			close(e.died)
+		}
+	})
+	_ = retry.Sleep(e.run.ctx, s)
+}
+
+// death returns a channel that is closed when the engine has died, and its front end still responds.
+func (e *engine) death() (died <-chan struct{}) {
+	e.change(func() { died = e.died })
+	return died
+}
+
+func (e *engine) isDead() bool {
+	select {
+	case <-e.death():
+		return true
+	default:
+		return false
+	}
+}
+
+// runOutOfMemory crashes the server, and returns when it is back.
+func (e *engine) runOutOfMemory() {
+	if e.stop() {
+		e.run.note(noJob, "%s runs out of memory", e.name)
+		e.startAfter(e.run.engine.restart)
+	}
+}
+
 // cpu is what the server's parent process measures. Canaries use too little to count.
 func (e *engine) cpu() evidence.CPU {
 	if e.run.engine.container {
@@ -114,7 +165,7 @@ func (e *engine) cpu() evidence.CPU {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	computes := time.Since(e.computedAt) < s ||
-		slices.ContainsFunc(e.running, func(q *sequence) bool { return q.id != noJob && !e.stall.hung[q.rank] })
+		slices.ContainsFunc(e.running, func(q *sequence) bool { return q.usesCPU() && !e.stall.hung[q.rank] })
 	if computes || e.stall.cause != nil && !e.stall.cause.waitsForIO {
 		return evidence.CPUBusy
 	}

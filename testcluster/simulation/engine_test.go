@@ -40,7 +40,9 @@ type engine struct {
 	http *http.Server
 	// exited is closed when the current process exits.
 	exited chan struct{}
-	slots  int
+	// died is closed if its engine dies first.
+	died  chan struct{}
+	slots int
 	// requests has all that the front end has received and not fully answered.
 	requests []*sequence
 	waiting  []*sequence
@@ -145,6 +147,7 @@ func (e *engine) start(address string) {
 	}
 	server := &http.Server{Handler: e}
 	e.http = server
+	e.died = make(chan struct{})
 	e.since = time.Now()
 	e.counters = [maxRanks]counters{}
 	e.gauges = []gauges{{}}
@@ -283,19 +286,13 @@ func (e *engine) admit(q *sequence) (blocks time.Duration) {
 	if blocks > 0 {
 		e.stall = stall{began: time.Now(), cause: q, inStep: true}
 	}
+	if memory := e.run.engine.memory; memory > 0 && len(e.running) > memory {
+		e.run.tasks.Go(e.runOutOfMemory)
+	}
 	if q.fatal {
 		e.run.tasks.Go(func() { e.crashWith(q.id) })
 	}
 	return blocks
-}
-
-// crashWith crashes the server a moment after a fatal job has started, and returns when it is back.
-func (e *engine) crashWith(id int) {
-	if retry.Sleep(e.run.ctx, fuse) == nil && e.stop() {
-		e.run.note(noJob, "%s crashes with job %d", e.name, id)
-		e.run.checkCrash(id)
-		e.startAfter(e.run.engine.restart)
-	}
 }
 
 func (e *engine) finishStep() {
@@ -321,7 +318,7 @@ func (e *engine) finishStep() {
 
 // advance does one step's work for a request. It needs mu.
 func (e *engine) advance(q *sequence) {
-	if q.id != noJob {
+	if q.usesCPU() {
 		e.computedAt = time.Now()
 	}
 	q.unread--

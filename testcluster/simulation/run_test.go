@@ -136,6 +136,10 @@ func (r *run) inject(f fault, a access) {
 		if !r.incurable {
 			r.awaitRestart(e, operatorDelay)
 		}
+	case refusals:
+		e.change(func() { e.defect = defect{kind: refusals} })
+		r.sleepUntil(f.at + f.length)
+		e.change(func() { e.defect, e.since = defect{}, time.Now() })
 	case slowReturn:
 		e.restart(r.engine.restart)
 		e.change(func() { e.defect = defect{kind: slowdown} })

@@ -90,7 +90,11 @@ type engineSpec struct {
 	earlyEvent bool
 	// responses is set if clients stream text with the Responses API.
 	responses bool
-	slots     int
+	// reportsCrash is set if it ends its streams with an error event before a fatal request kills it.
+	reportsCrash bool
+	slots        int
+	// memory is the number of running requests above which it crashes, or 0.
+	memory int
 	// declared is set if the operator has told the gates the number of slots.
 	declared bool
 	// step is the time for one token of each running request, and lag is the age of the gauges.
@@ -147,7 +151,7 @@ type job struct {
 	background bool
 	// parsing is how long it blocks the server's front end.
 	parsing time.Duration
-	// waitsForIO is set if that uses no CPU, as when the server downloads an image.
+	// waitsForIO is set if it uses no CPU, as when the server downloads an image or waits for its GPU.
 	waitsForIO bool
 	// toolCall is the number of its last tokens that the server buffers, and sends as a tool call.
 	toolCall int
@@ -190,6 +194,8 @@ const (
 	emptyAnswers  = "gives empty answers"
 	repeatedToken = "repeats one token"
 	slowdown      = "is 20 times slower"
+
+	refusals = "answers 429 at once"
 )
 
 type dice struct{ *rand.Rand }

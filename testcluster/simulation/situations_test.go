@@ -70,8 +70,16 @@ var faultySituations = []situation{
 	{"a server that comes back slow", withFaults, 1, anyLLM, drawSlowReturn},
 }
 
+// poolSituations need two servers of their own, and are not combined with other situations.
+var poolSituations = []situation{
+	{"plain requests of any length", withoutFaults, 1, onlySpeech, drawPlainRequests},
+	{"a crash inside a 200", withFaults, 1, onlyVLLM, drawReportedCrash},
+	{"instant refusals", withFaults, 1, anyLLM, drawRefusals},
+	{"a memory limit", withFaults, 1, onlyVLLM, drawMemoryLimit},
+}
+
 var situations = slices.Concat(healthySituations, faultySituations,
-	[]situation{{"spares", withSpares, 5, anyLLM, drawSpares}})
+	[]situation{{"spares", withSpares, 5, anyLLM, drawSpares}}, poolSituations)
 
 // round has the situations in the order in which seeds take them.
 func round() (all []situation) {
@@ -320,4 +328,46 @@ func drawSlowReturn(sc *scenario, d dice, f fault) {
 	sc.engine.step = pick(d, 50*ms, 100*ms)
 	sc.addSteady(d, sc.engine.restart+3*time.Minute, job{tokens: 16, stream: d.chance(50)})
 	sc.plant(f, slowReturn)
+}
+
+// drawPlainRequests has servers that sleep while their GPU works.
+func drawPlainRequests(sc *scenario, d dice, _ fault) {
+	sc.engine.step = 100 * ms
+	c := client{name: "requests of 0.1 s to 10 minutes", key: "alice", site: d.IntN(len(sc.sites))}
+	c.concurrency = pick(d, 1, 3)
+	sc.add(d, c, 12, job{tokens: 1, waitsForIO: true})
+	for id := range sc.jobs {
+		length := pick(d, 100*ms, s, s, 5*s, 20*s, 20*s, 50*s, d.between(50*s, 10*time.Minute))
+		sc.jobs[id].tokens = int(length / sc.engine.step)
+	}
+}
+
+func drawReportedCrash(sc *scenario, d dice, f fault) {
+	sc.engine.reportsCrash = true
+	sc.engine.responses = false
+	sc.addSteady(d, 20*s, job{tokens: 24, stream: true})
+	sc.addSingle(d, "a fatal stream", f.at, job{tokens: 20, fatal: true, stream: true})
+}
+
+func drawRefusals(sc *scenario, d dice, f fault) {
+	sc.addSteady(d, time.Minute, job{tokens: 12, stream: d.chance(50)})
+	f.length = 40 * s
+	sc.plant(f, refusals)
+}
+
+// drawMemoryLimit kills one of two servers, and the other has no memory for the streams of both.
+func drawMemoryLimit(sc *scenario, d dice, f fault) {
+	const streams = 14
+	sc.hosts = []int{0, 1}
+	sc.engine.slots = 256
+	sc.engine.memory = 10
+	c := client{
+		name:        "long streams",
+		key:         "alice",
+		site:        d.IntN(len(sc.sites)),
+		concurrency: streams,
+		interval:    300 * ms,
+	}
+	sc.add(d, c, streams, job{tokens: int(30 * s / sc.engine.step), stream: true})
+	sc.plant(fault{server: f.server % len(sc.hosts), at: f.at + 8*s}, crash)
 }
