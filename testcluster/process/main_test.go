@@ -8,8 +8,10 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"os/signal"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/hastate/hastate/internal/hanode/launch"
@@ -37,6 +39,10 @@ func run(m *testing.M) int {
 		if name, _, _ := strings.Cut(v, "="); strings.HasPrefix(name, "HANODE_") || strings.HasPrefix(name, "HACTL_") {
 			_ = os.Unsetenv(name)
 		}
+	}
+	// Under nohup they would inherit an ignored SIGHUP, but not one that is handled.
+	if signal.Ignored(syscall.SIGHUP) {
+		signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
 	}
 	dir, err := os.MkdirTemp("", "hastate-process-")
 	if err != nil {
