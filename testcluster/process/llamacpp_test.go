@@ -94,7 +94,11 @@ func startLlamas(t *testing.T, parts []string, options func(folder string) []str
 // breaks the servers.
 func TestLlamaCpp(t *testing.T) {
 	l := startLlamas(t, []string{"llama-server"}, func(folder string) []string {
-		return []string{"--model", filepath.Join(folder, realModel+".gguf"), "--alias", realModel}
+		return []string{
+			"--model", filepath.Join(folder, realModel+".gguf"), "--alias", realModel,
+			// With 16 bits, a text that the server reads and one that it has written give other tokens later.
+			"--cache-type-k", "f32", "--cache-type-v", "f32", "--flash-attn", "off",
+		}
 	})
 	play(t, []act{
 		{"load", l.load},
