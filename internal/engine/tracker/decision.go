@@ -199,7 +199,8 @@ func (t *Tracker) stalled() bool {
 
 // describeFault returns the code and the reason of the fault.
 func (t *Tracker) describeFault() (condition.Code, string) {
-	code, reason := t.fault.code, t.fault.describe()
+	code := t.fault.code
+	reason := t.fault.describe()
 	switch {
 	case code == condition.Errors:
 		return code, "a canary failed: " + reason
