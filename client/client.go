@@ -49,10 +49,12 @@ var ErrNoPrimary = errors.New("no primary")
 // Options say where the cluster is and how to reach it.
 type Options struct {
 	// Endpoints are addresses of nodes, host:port, tried in this order. At least
-	// one; two or three survive the loss of a node. Of others a Client learns only
-	// who leads: before the last of these hosts is replaced by one with another
-	// address, make the Client anew, or use names that lead to the new ones.
+	// one; two or three let a Client start while a node is lost. It learns the
+	// addresses of the voters by itself.
 	Endpoints []string
+	// NoDiscovery keeps the Client from learning the voters' addresses, as when it must
+	// ask a certain node, or can reach only the Endpoints.
+	NoDiscovery bool
 	// DialOptions are used for every connection. Transport credentials in them replace TLS. Without
 	// either, a connection is plaintext, and only to this machine.
 	DialOptions []grpc.DialOption
@@ -140,7 +142,7 @@ func Dial(opts Options) (*Client, error) {
 	log := cmp.Or(opts.Logger, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(context.Background())
 	c := &Client{
-		opts: opts, creds: creds, log: log, identity: &identity{}, now: now,
+		opts: opts, creds: creds, log: log, identity: &identity{learned: make(chan struct{})}, now: now,
 		ctx: ctx, cancel: cancel, groups: make(map[string]*groupCache),
 	}
 	c.writer = newWriter(c)
@@ -151,6 +153,9 @@ func Dial(opts Options) (*Client, error) {
 		return nil, fmt.Errorf("dial: %w", err)
 	}
 	c.pool = p
+	if !opts.NoDiscovery {
+		c.wg.Go(c.discover)
+	}
 	return c, nil
 }
 

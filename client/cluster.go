@@ -19,6 +19,8 @@ import (
 type identity struct {
 	mu sync.Mutex // guards id
 	id string     // empty until the first answer
+	// learned is closed at that answer.
+	learned chan struct{}
 }
 
 type headed interface{ GetHeader() *pb.ReplyHeader }
@@ -34,6 +36,7 @@ func (c *identity) check(reply any) error {
 	defer c.mu.Unlock()
 	if c.id == "" {
 		c.id = id
+		close(c.learned)
 	}
 	if c.id != id {
 		return hastate.ToStatus(&hastate.OtherClusterError{

@@ -176,7 +176,7 @@ func (p *pool) prefer(addr string) bool {
 func (p *pool) learn(addr string, place int) *endpoint {
 	conn, err := p.dial(addr)
 	if err != nil {
-		p.log.Warn("leader address is not usable", "address", addr, "error", err)
+		p.log.Warn("a node's address is not usable", "address", addr, "error", err)
 		return nil
 	}
 	p.forget()

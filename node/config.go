@@ -157,7 +157,7 @@ type InstanceConfig struct {
 	// Attach says how it is watched and told of its role.
 	Attach instance.Config
 	// Version is the name and version of the registered model that the server was started with, for
-	// one that does not show its digest; nil: that is not said. Not for kind grpc.
+	// one that does not show its digest; nil: that is not said.
 	Version *pb.ModelRef
 	// Open makes the adapter of Attach; nil: instance.Open.
 	Open func(instance.Config) (instance.Instance, error)
@@ -306,8 +306,6 @@ func (c Config) Validate() error {
 		errs = append(errs, in.validateAddresses(i, c.Gate.Listen != "")...)
 		switch v := in.Version; {
 		case v == nil:
-		case in.Attach.Kind == adapter.KindGRPC:
-			add("instance %d: a server of kind grpc reports its own model: remove the version", i)
 		case v.GetName() == "" || v.GetVersion() == "":
 			add("instance %d: version %q:%q must be NAME:VERSION, as it is registered", i, v.GetName(), v.GetVersion())
 		}

@@ -13,6 +13,7 @@ func (n *Node) openGateClient(cfg *proxy.Config) (err error) {
 	if cfg.StoresResponses() {
 		n.gateClient, err = client.Dial(client.Options{
 			Endpoints:      []string{n.advertise},
+			NoDiscovery:    true,
 			DialOptions:    n.cfg.dialOptions(),
 			AllowPlaintext: n.cfg.AllowPlaintext,
 			Name:           "gate of " + n.cfg.NodeID,

@@ -377,9 +377,7 @@ func (n *Node) openHolders() (err error) {
 		n.openServerLog(in.Group, attached)
 		suspender, _ := attached.(adapter.Suspender)
 		bare := attached
-		if in.Attach.Kind != adapter.KindGRPC {
-			attached = adapter.WithDigests(attached, n.machine.Model, in.Version)
-		}
+		attached = adapter.WithDigests(attached, n.machine.Model, in.Version)
 		attached = n.identifyWeights(in, attached, bare)
 		attached = n.openSpare(in.Group, attached, bare)
 		n.instances = append(n.instances, attached)
@@ -410,6 +408,7 @@ func (n *Node) openHolders() (err error) {
 			Failsafe:     n.promises.Collect,
 			MaxPause:     n.maxPause(in),
 			DemoteAborts: in.Attach.Kind == adapter.KindGRPC || len(in.Attach.Hooks.Demote) > 0,
+			NamesModel:   in.Attach.Kind == adapter.KindGRPC,
 			DiskTrouble:  n.diskTrouble,
 			Preload:      in.Attach.Model != "" && kinds.Of(in.Attach.Kind).Init.NeedsModel,
 		})

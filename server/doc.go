@@ -4,8 +4,9 @@
 // and one at a time is the primary. It implements InstanceService, with all its rules for epochs
 // and leases, and imports no Raft or storage code.
 //
-// Create a [Server] with [New]. Connect it to the hanode beside it with [Server.Listen], or to an
-// embedded node with [Server.Service]. Then run work under a [Lease]:
+// A program that its hanode starts calls [Start]. Any other creates a [Server] with [New], and
+// connects it to the hanode beside it with [Server.Listen], or to an embedded node with
+// [Server.Service]. Then run work under a [Lease]:
 //
 //   - HTTP requests in [Server.Handler];
 //   - other requests between [Server.Begin] and its done function;

@@ -94,7 +94,7 @@ func (l *Lease) Resign(cause error) {
 
 // Sessions returns the group's sessions, bound to this lease. A write after its end fails with
 // ErrNotPrimary. One that was already sent fails with hastate.ErrFenced if another epoch has begun.
-// It panics without Config.Client.
+// It panics if the Server is from New, and has no Config.Client.
 func (l *Lease) Sessions() *client.Sessions {
 	if l.server.cfg.Client == nil {
 		panic("server: Lease.Sessions needs Config.Client")

@@ -38,7 +38,8 @@ const stopTimeout = 5 * time.Second
 // Config configures a Server. Every field is optional. OnPromote, WhilePrimary and OnDemote run in
 // that order, one at a time.
 type Config struct {
-	// Client stores the sessions of Lease.Sessions. The Server does not close it.
+	// Client stores the sessions of Lease.Sessions. The Server does not close it. Without one,
+	// Start makes its own.
 	Client *client.Client
 	// Group makes the server refuse a node of another group. By default it takes its node's.
 	Group string
@@ -73,6 +74,10 @@ type Config struct {
 // Server is a candidate for primary. It is safe for concurrent use.
 type Server struct {
 	cfg Config
+	// ownClient is the Client that Start has made, or nil.
+	ownClient *client.Client
+	// address is where Start was told to take requests.
+	address string
 
 	mu sync.Mutex // guards all below, and the mutable fields of each Lease
 	// changed is closed and replaced at each change that a caller may be waiting for.
@@ -186,6 +191,9 @@ func (s *Server) Close() error {
 	}
 	for _, rpc := range listeners {
 		rpc.Stop()
+	}
+	if s.ownClient != nil {
+		return s.ownClient.Close()
 	}
 	return nil
 }

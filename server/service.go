@@ -12,6 +12,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/state/modelref"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -91,8 +92,9 @@ func (s *Server) grantOf(req *pb.PromoteRequest) (grant, error) {
 		return grant{}, err
 	}
 	wanted := req.GetModel().GetDigest()
-	if s.model != nil && wanted != "" && wanted != s.model.GetDigest() {
-		return grant{}, refusal("this server has the model %q, but the group requires %q", s.model.GetDigest(), wanted)
+	if s.model != nil && wanted != "" && !modelref.Same(s.model, req.GetModel()) {
+		return grant{}, refusal("this server has the model %s:%s (%q), but the group requires %q",
+			s.model.GetName(), s.model.GetVersion(), s.model.GetDigest(), wanted)
 	}
 
 	// The lease counts from the node's reading of our clock, since the call may have been delayed.

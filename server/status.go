@@ -8,9 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/state/modelref"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -110,7 +109,7 @@ func (s *Server) load(ctx context.Context, model *pb.ModelRef) error {
 	if err := s.await(ctx, func() bool { return !s.loading }); err != nil {
 		return fmt.Errorf("another model is still being loaded: %w", err)
 	}
-	if proto.Equal(model, s.model) {
+	if modelref.Same(model, s.model) {
 		return nil
 	}
 	s.loading = true

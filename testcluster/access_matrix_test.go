@@ -94,6 +94,7 @@ var mayCall = map[string]string{
 	"hastate.v1.GroupService/GetPrimary":       "node admin operator reader app legacy",
 	"hastate.v1.GroupService/GetGroup":         "node admin operator reader app legacy",
 	"hastate.v1.GroupService/ListGroups":       "node admin operator reader app limited legacy",
+	"hastate.v1.GroupService/WatchPrimary":     "node admin operator reader app legacy",
 	"hastate.v1.GroupService/Watch":            "node admin operator reader app legacy",
 	"hastate.v1.GroupService/History":          "node admin operator reader legacy",
 	"hastate.v1.GroupService/Configure":        "node admin operator legacy",

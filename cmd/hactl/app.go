@@ -247,7 +247,13 @@ func (a *app) locate() error {
 			return err
 		}
 	}
-	o := client.Options{Endpoints: t.Endpoints, AllowPlaintext: t.Plaintext, Name: "hactl", Logger: a.logger()}
+	o := client.Options{
+		Endpoints:      t.Endpoints,
+		NoDiscovery:    true, // the operator chooses which nodes to ask
+		AllowPlaintext: t.Plaintext,
+		Name:           "hactl",
+		Logger:         a.logger(),
+	}
 	if t.usesTLS() {
 		a.secure, err = t.tlsConfig()
 		if err != nil {

@@ -31,6 +31,7 @@ type groupSettings struct {
 	zone         string
 	model        string
 	clearModel   bool
+	force        bool
 	yes          bool
 	offSite      bool
 }
@@ -80,6 +81,7 @@ serving group to another model, use 'hactl rollout start'.`,
 		"model that the primary must have, `NAME:VERSION`, or NAME@ALIAS: "+
 			"an alias is resolved once, and later changes to it have no effect")
 	f.BoolVar(&s.clearModel, "clear-model", false, "accept any model")
+	f.BoolVar(&s.force, "force", false, "set --model even if no running server has that model")
 	f.BoolVar(&s.yes, "yes", false, "do not prompt before creating an additional group")
 	return cmd
 }
@@ -111,7 +113,7 @@ func (a *app) setGroup(cmd *cobra.Command, args []string, s groupSettings) error
 	}
 	var resp *pb.ConfigureResponse
 	err = a.with(cmd, client.DefaultTimeout, func(ctx context.Context, c *client.Client) error {
-		req := &pb.ConfigureRequest{Group: group, ClearDesiredModel: s.clearModel}
+		req := &pb.ConfigureRequest{Group: group, ClearDesiredModel: s.clearModel, Force: s.force}
 		if changesPolicy {
 			policy, err := currentPolicy(ctx, c, group)
 			if err != nil {

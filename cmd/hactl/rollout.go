@@ -55,9 +55,10 @@ func (a *app) rolloutStartCmd() *cobra.Command {
 		Use:   "start GROUP NAME:VERSION | NAME@ALIAS",
 		Short: "Start a rollout of a model version",
 		Args:  exactly(2),
-		Long: `Move a group to a registered model version. In each step, an instance must load the
+		Long: `Move a group to another model version. In each step, an instance must load the
 version and become ready before the next step starts. If a step fails or times out,
-all instances roll back to the previous version.
+all instances roll back to the previous version. If the group's servers know their
+version by its name alone, without a digest, you need not register either version.
 
 rolling: the standbys one at a time, then a switchover, then the former primary.
 blue-green: all standbys at once, then a switchover; the former primary keeps the
@@ -125,6 +126,9 @@ func permille(share string) (uint32, error) {
 func (a *app) startRollout(cmd *cobra.Command, group, model string, plan *pb.RolloutPlan, watch bool) error {
 	var resp *pb.StartRolloutResponse
 	err := a.with(cmd, moveTimeout, func(ctx context.Context, c *client.Client) error {
+		if err := registerByName(ctx, c, group, model); err != nil {
+			return err
+		}
 		target, _, err := getModel(ctx, c, model)
 		if err != nil {
 			return err

@@ -58,6 +58,8 @@ type server struct {
 	gateFenced bool
 	// check is nil if it has none.
 	check *child.StartCheck
+	// copies are the certificate's files for its container, if any.
+	copies certificateCopies
 	// vacateTimeout is how long a worker's stop waits for the head to move its requests.
 	vacateTimeout time.Duration
 }
@@ -91,14 +93,9 @@ func newServer(o config.Options, cfg *node.Config) (*server, error) {
 		in.Attach.Standby = cmp.Or(in.Attach.Standby, adapter.StandbyCold)
 	}
 	version := in.Version
+	briefing, copies := brief(o, *in)
 	if child.TakesModel(c.Command) {
-		switch {
-		case in.Attach.Kind == adapter.KindGRPC:
-			return nil, fmt.Errorf(
-				"the command has one of %s, and a server of kind grpc is told which model to load: leave them out",
-				strings.Join(child.Placeholders, ", "),
-			)
-		case version == nil:
+		if version == nil {
 			return nil, fmt.Errorf("the command has one of %s: "+
 				"say with --instance-version NAME:VERSION what it is started with until the group wants another",
 				strings.Join(child.Placeholders, ", "))
@@ -107,6 +104,7 @@ func newServer(o config.Options, cfg *node.Config) (*server, error) {
 	}
 	s, err := openServer(o, cfg.Logger, child.Config{
 		Model:      version,
+		Briefing:   briefing,
 		Once:       c.Restart == config.RestartNever,
 		Cold:       in.Attach.Standby == adapter.StandbyCold,
 		HidesSleep: kinds.Of(in.Attach.Kind).HidesSleep,
@@ -115,6 +113,7 @@ func newServer(o config.Options, cfg *node.Config) (*server, error) {
 		return nil, err
 	}
 	s.group = cmp.Or(in.Group, hastate.DefaultGroup)
+	s.copies = copies
 	in.Open = s.Attach
 	in.Kill = s.Kill
 	in.Metrics = s.Metrics(s.group)
@@ -160,7 +159,8 @@ func openServer(o config.Options, log *slog.Logger, cfg child.Config) (*server, 
 	}
 	s := &server{log: log, check: child.NewStartCheck(o.CheckCommand(), o.DataDir, log)}
 	to := io.Writer(os.Stderr)
-	prefix := filepath.Base(c.Command[0]) + ": "
+	_, program := child.Unwrap(c.Command)
+	prefix := filepath.Base(program[0]) + ": "
 	if c.Log != "" {
 		file, err := child.OpenRotated(c.Log, c.LogBytes)
 		if err != nil {
@@ -273,6 +273,8 @@ func serve(ctx context.Context, n *node.Node, s *server, r *reloader.Reloader) e
 	}
 	var tasks sync.WaitGroup
 	var last error
+	s.copies.update(s.log)
+	tasks.Go(func() { s.copies.follow(ctx, s.log) })
 	tasks.Go(func() {
 		last = s.Run(life)
 		cancel(node.ErrServerEnded)

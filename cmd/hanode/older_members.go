@@ -32,6 +32,7 @@ func refuseOlderMembers(ctx context.Context, cfg node.Config) error {
 
 func runningStatus(ctx context.Context, cfg node.Config) (status *pb.StatusResponse, err error) {
 	options := client.Options{
+		NoDiscovery:    true,
 		Endpoints:      []string{cmp.Or(cfg.Advertise, cfg.Listen)},
 		AllowPlaintext: cfg.AllowPlaintext,
 	}

@@ -31,7 +31,7 @@ func (x *clusterServer) Status(ctx context.Context, req *pb.StatusRequest) (*pb.
 // status is Status. With checkRoutes, the nodes that are asked first test their gates' connections.
 func (s *Services) status(ctx context.Context, req *pb.StatusRequest, checkRoutes bool) (*pb.StatusResponse, error) {
 	if req.GetOnlyLeader() {
-		res := &pb.StatusResponse{}
+		res := &pb.StatusResponse{Endpoints: s.endpoints(ctx)}
 		s.nameLeader(res)
 		return res, nil
 	}

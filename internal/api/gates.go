@@ -9,8 +9,6 @@ import (
 	"net/url"
 	"slices"
 
-	"google.golang.org/grpc/peer"
-
 	"github.com/hastate/hastate/internal/base/input"
 )
 
@@ -38,7 +36,7 @@ func (s *Services) gateURLs(ctx context.Context, primary string) []string {
 		return nil
 	}
 	gates := s.cfg.Gates()
-	if caller, ok := peer.FromContext(ctx); !ok || !onLoopback(caller.Addr.String()) {
+	if !callerOnLoopback(ctx) {
 		gates = slices.DeleteFunc(gates, func(g Gate) bool { return onLoopback(g.Address) })
 	}
 	rank := func(g Gate) int {

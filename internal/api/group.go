@@ -128,8 +128,13 @@ func (x *groupServer) Configure(ctx context.Context, req *pb.ConfigureRequest) (
 	if err := x.oneByOne(ctx, name, req.GetDesiredModel()); err != nil {
 		return nil, err
 	}
-	if err := x.shown(name, req.GetDesiredModel()); err != nil {
-		return nil, err
+	if !req.GetForce() {
+		if err := first(
+			x.shown(name, req.GetDesiredModel()),
+			x.leavesEligible(name, req.GetDesiredModel()),
+		); err != nil {
+			return nil, err
+		}
 	}
 	_, err = x.s.proposeAndWait(
 		ctx,

@@ -68,6 +68,7 @@ var withoutRoute = map[string]string{
 	pb.BackupService_ReadBackup_FullMethodName:         "an archive is binary: use hactl backup",
 	peerpb.AppGateService_GetRoutes_FullMethodName:     "only hanode gate calls it",
 	peerpb.AppGateService_ReportAppGate_FullMethodName: "only hanode gate calls it",
+	pb.GroupService_WatchPrimary_FullMethodName:        "it relies on a gRPC deadline: poll GetPrimary",
 	pb.SessionService_SharedWatch_FullMethodName:       "a bidirectional stream: use WatchSessions",
 	pb.SessionService_Pipeline_FullMethodName:          "a bidirectional stream: use the single writes or Batch",
 

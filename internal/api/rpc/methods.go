@@ -104,6 +104,7 @@ var methods = []Method{
 	read(pb.GroupService_GetGroup_FullMethodName, auth.Reader, auth.App),
 	read(pb.GroupService_ListGroups_FullMethodName, auth.Reader, auth.App),
 	read(pb.GroupService_Watch_FullMethodName, auth.Reader, auth.App).within(0),
+	read(pb.GroupService_WatchPrimary_FullMethodName, auth.Reader, auth.App).within(0), // the caller must set one
 	read(pb.GroupService_History_FullMethodName, auth.Reader),
 	read(pb.AvailabilityService_GetAvailability_FullMethodName, auth.Reader),
 	write(pb.GroupService_Configure_FullMethodName, auth.Operator),

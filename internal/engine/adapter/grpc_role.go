@@ -9,6 +9,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/state/modelref"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -25,7 +26,11 @@ func (g *grpcInstance) Promote(ctx context.Context, p Promotion) (*pb.ModelRef, 
 	defer cancel()
 	call, cancelCall := p.serverContext(ctx, g.cfg.Timeout)
 	resp, err := client.Promote(call, &pb.PromoteRequest{
-		Group: p.Group, Epoch: p.Epoch, LeaseMs: uint32(p.Lease.Milliseconds()), Model: p.Model, ClockUs: p.Clock,
+		Group:   p.Group,
+		Epoch:   p.Epoch,
+		LeaseMs: uint32(p.Lease.Milliseconds()),
+		Model:   g.asReported(p.Model),
+		ClockUs: p.Clock,
 	})
 	cancelCall()
 	g.heardClock(resp.GetClockUs())
@@ -39,6 +44,17 @@ func (g *grpcInstance) Promote(ctx context.Context, p Promotion) (*pb.ModelRef, 
 		return g.afterUnknownPromote(ctx, p, err)
 	}
 	return nil, fmt.Errorf("promote instance %s: %w", g.cfg.Target, hastate.FromStatus(err))
+}
+
+// asReported returns a model as the server has named it, which may be without a digest. So no
+// server needs a rule for that.
+func (g *grpcInstance) asReported(model *pb.ModelRef) *pb.ModelRef {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.heard != nil && g.heard.Model.GetDigest() == "" && modelref.Same(g.heard.Model, model) {
+		return g.heard.Model
+	}
+	return model
 }
 
 // afterUnknownPromote reads the status once and decides.
@@ -128,7 +144,7 @@ func (g *grpcInstance) accept(p Promotion, answered *pb.ModelRef, st Status) (*p
 }
 
 // matchModel finds the model that is served. If a digest was asked for and the
-// server names any model at all, one that it names must have the digest: the
+// server names any model at all, one that it names must be the same: the
 // answer of Promote if it named one, and one of those in memory.
 func matchModel(asked, answered *pb.ModelRef, inMemory []*pb.ModelRef) (*pb.ModelRef, error) {
 	want := asked.GetDigest()
@@ -137,14 +153,14 @@ func matchModel(asked, answered *pb.ModelRef, inMemory []*pb.ModelRef) (*pb.Mode
 			"but the group requires digest %q: load that model, or change the group's model",
 			hastate.ErrPrecondition, m.GetName(), m.GetVersion(), m.GetDigest(), want)
 	}
-	if want != "" && answered != nil && answered.GetDigest() != want {
+	if want != "" && answered != nil && !modelref.Same(answered, asked) {
 		return nil, wrong(answered)
 	}
 	if len(inMemory) == 0 {
 		return answered, nil
 	}
 	for _, m := range inMemory {
-		if want != "" && m.GetDigest() == want {
+		if want != "" && modelref.Same(m, asked) {
 			return m, nil
 		}
 	}

@@ -71,6 +71,8 @@ type Config struct {
 	StartTimeout time.Duration
 	// Withheld are the names of this process's variables that the server does not get.
 	Withheld []string
+	// Briefing is empty unless the server is of kind grpc.
+	Briefing Briefing
 	// Check tells whether the server could start again. It may be nil. The caller runs it.
 	Check *StartCheck
 	// Output gets what the server prints; nil: nobody does. It must not wait for a reader.

@@ -97,9 +97,15 @@ func Keep(args []string) (code int, kept bool) {
 	keep := func(argv []string) error {
 		return k.keep(os.NewFile(ordersFD, "orders"), args[1], args[2], args[3], argv)
 	}
+	containerOptions, err := takeBriefing()
+	if err != nil {
+		k.report("failed", err)
+		return 1, true
+	}
 	run, err := container.Parse(args[4:])
 	k.inContainer = run != nil
 	if k.inContainer {
+		run.AddOptions(containerOptions...)
 		err = k.keepContainer(run, args[1], keep)
 	} else if err == nil {
 		err = keep(args[4:])

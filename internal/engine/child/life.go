@@ -64,7 +64,7 @@ func newLife(keeper *os.Process, command []string, orders, reports, output *os.F
 func (c *Child) begin() (*life, error) {
 	command, err := c.command()
 	path := c.path
-	environ := c.inheritedEnviron()
+	environ := append(c.inheritedEnviron(), c.briefingEnviron()...)
 	if order := c.worker.due; order != nil {
 		c.worker.due = nil
 		command = order.GetCommand()

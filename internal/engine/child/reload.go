@@ -99,6 +99,8 @@ func (c *Child) Adopt(r *Released, pipes []*os.File, keep bool) error {
 		reason = "restarting the model server: it would not show that it is asleep"
 	} else if !keep || !slices.Equal(command, r.Command) {
 		reason = "restarting the model server: its command or fence has changed"
+	} else if c.briefingChanged(r.Keeper) {
+		reason = "restarting the model server: its group, addresses, certificate or version have changed"
 	} else if names := changedVariables(r.Keeper, c.cfg.Withheld...); len(names) > 0 {
 		reason = "restarting the model server: its environment has changed: " + strings.Join(names, ", ")
 	}

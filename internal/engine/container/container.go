@@ -187,3 +187,6 @@ func (r *Run) Command(labels ...string) []string {
 	}
 	return append(append(command, r.Image), r.Args...)
 }
+
+// AddOptions adds options of "run" to the result of Command.
+func (r *Run) AddOptions(words ...string) { r.head = slices.Concat(r.head, words) }

@@ -75,6 +75,7 @@ func (r *Run) dial(ctx context.Context) (cluster, error) {
 	}
 	r.useTrustedIdentity(tlsConfig)
 	options := client.Options{
+		NoDiscovery: true,
 		Name:        "hactl apply",
 		DialOptions: []grpc.DialOption{grpc.WithTransportCredentials(credentials.NewTLS(tlsConfig))},
 	}

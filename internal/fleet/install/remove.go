@@ -43,6 +43,7 @@ func callCluster(
 	// A new leader waits for stopped members before its first change, longer than the default
 	// attempt.
 	settings := client.Options{
+		NoDiscovery:    true,
 		Endpoints:      endpoints,
 		AllowPlaintext: o.AllowPlaintext,
 		AttemptTimeout: membershipTimeout / 3,

@@ -7,14 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"log/slog"
 	"maps"
 	"slices"
 	"time"
 
 	"go.yaml.in/yaml/v3"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
@@ -35,7 +33,7 @@ type model struct{ Preset, Model, Version string }
 
 // followModels makes the cluster forget what it knows of the models that the file has changed or
 // removed since the last run.
-func (f *fleet) followModels(ctx context.Context, nodes []node) error {
+func (f *fleet) followModels(ctx context.Context, c *client.Client) error {
 	var before map[string]model
 	if err := readYAML(f.store.path(modelsFile), &before); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -44,18 +42,6 @@ func (f *fleet) followModels(ctx context.Context, nodes []node) error {
 	for group, m := range f.plan.Models {
 		now[group] = model{Preset: m.Preset, Model: m.Model, Version: m.Version}
 	}
-
-	options := client.Options{
-		Name:        "hactl up",
-		DialOptions: []grpc.DialOption{grpc.WithTransportCredentials(credentials.NewTLS(f.AdminTLS))},
-		Endpoints:   voters(nodes),
-		Logger:      slog.New(slog.DiscardHandler),
-	}
-	c, err := client.Dial(options)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = c.Close() }() // no write is in progress
 
 	var failed error
 	for _, group := range slices.Sorted(maps.Keys(before)) {

@@ -107,7 +107,8 @@ func Run(ctx context.Context, plan *provision.Plan, o Options) error {
 	return err
 }
 
-// settle returns when the cluster matches the file, and all servers have started.
+// settle returns when the cluster matches the file, all servers have started, and each model has a
+// primary.
 func (f *fleet) settle(ctx context.Context, nodes []node) error {
 	if err := awaitReady(ctx, nodes, "/readyz"); err != nil {
 		return err
@@ -115,13 +116,22 @@ func (f *fleet) settle(ctx context.Context, nodes []node) error {
 	if err := f.store.formed(nodes); err != nil {
 		return err
 	}
-	if err := f.followModels(ctx, nodes); err != nil && ctx.Err() == nil {
+	c, err := f.dial(nodes)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = c.Close() }() // no write is in progress
+
+	if err := f.followModels(ctx, c); err != nil && ctx.Err() == nil {
 		f.printf("warning: %v; the next run tries again", err)
 	}
 	if err := awaitReady(ctx, nodes, "/readyz?instances=true"); err != nil {
 		return err
 	}
-	return f.checkPorts(nodes)
+	if err := f.checkPorts(nodes); err != nil {
+		return err
+	}
+	return f.awaitPrimaries(ctx, c)
 }
 
 func (f *fleet) printf(format string, args ...any) {

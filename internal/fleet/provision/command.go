@@ -50,6 +50,9 @@ func (s *server) complete(verbatim bool) (err error) {
 	if err := s.joinHostNetwork(); err != nil {
 		return err
 	}
+	if err := s.completeStateful(); err != nil {
+		return err
+	}
 	if err := s.addRankFlags(); err != nil {
 		return err
 	}
@@ -85,6 +88,7 @@ func (s *server) complete(verbatim bool) (err error) {
 		return err
 	}
 	s.findFurtherPorts(asWritten, slot)
+	s.addModelVariable()
 	return nil
 }
 

@@ -92,7 +92,7 @@ func (m *Model) normalize(group string, at position) error {
 	if err := m.checkOwnKeys(at); err != nil {
 		return err
 	}
-	if err := cmp.Or(m.checkAcross(at), m.checkCombinations(at)); err != nil {
+	if err := cmp.Or(m.checkAcross(at), m.checkCombinations(at), m.normalizeStateful(at)); err != nil {
 		return err
 	}
 

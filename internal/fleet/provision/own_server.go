@@ -14,11 +14,12 @@ import (
 
 const (
 	presetGRPCHealth  = "grpc-health"
+	presetStateful    = "stateful"
 	defaultHealthPath = "/health"
 )
 
 // ownPresets are for programs of which hastate knows only how to check their health.
-var ownPresets = []string{adapter.KindHTTP, adapter.KindTCP, presetGRPCHealth, adapter.KindGRPC}
+var ownPresets = []string{adapter.KindHTTP, adapter.KindTCP, presetGRPCHealth, adapter.KindGRPC, presetStateful}
 
 // isOwn reports whether the model has one of ownPresets.
 func (m Model) isOwn() bool { return slices.Contains(ownPresets, m.Preset) }
@@ -82,6 +83,8 @@ func (s *server) ProbeTarget() string {
 		return s.hostPort()
 	case presetGRPCHealth, adapter.KindGRPC:
 		return cmp.Or(s.GRPCAddress, s.hostPort())
+	case presetStateful:
+		return "127.0.0.1:" + portsOfSlot(s.Slot).second
 	}
 	return s.Target
 }
@@ -89,7 +92,7 @@ func (s *server) ProbeTarget() string {
 // Address returns where the gate sends requests, or "" if the node derives that from ProbeTarget.
 func (s *server) Address() string {
 	probesSecondPort := s.Preset == presetGRPCHealth && s.GRPCAddress != ""
-	if s.Preset == adapter.KindGRPC || probesSecondPort {
+	if s.Kind() == adapter.KindGRPC || probesSecondPort {
 		return s.hostPort()
 	}
 	return ""

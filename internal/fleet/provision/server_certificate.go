@@ -19,7 +19,7 @@ const (
 
 // checkCertificateUse sets wantsCertificate. It precedes fillPlaceholders.
 func (s *server) checkCertificateUse() error {
-	s.wantsCertificate = strings.Contains(s.line(), certsPlaceholder)
+	s.wantsCertificate = strings.Contains(s.line(), certsPlaceholder) || s.Preset == presetStateful
 	// That node's ca.pem says whom the host trusts, which is not what a client needs.
 	if s.wantsCertificate && s.runsInHostNode() {
 		return s.commandAt.errorf("%s is not available to the model %s: give the model another name",

@@ -94,7 +94,7 @@ func (c *cluster) restart(ctx context.Context, h *launch.Host) error {
 	if err := c.startHost(ctx, h); err != nil {
 		return err
 	}
-	direct, err := client.Dial(client.Options{Endpoints: []string{h.GRPC}, Name: "demo"})
+	direct, err := client.Dial(client.Options{Endpoints: []string{h.GRPC}, NoDiscovery: true, Name: "demo"})
 	if err != nil {
 		return err
 	}

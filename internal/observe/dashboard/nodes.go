@@ -40,6 +40,7 @@ type nodes struct {
 func (n *nodes) dial(address string) (*client.Client, error) {
 	o := n.options
 	o.Endpoints = []string{address}
+	o.NoDiscovery = true // the page shows what this node says
 	return client.Dial(o)
 }
 

@@ -62,6 +62,9 @@ type Config struct {
 	// DemoteAborts is set if Demote ends the instance's work. It is then put off while requests are
 	// paused.
 	DemoteAborts bool
+	// NamesModel is set if the instance reports the model that it has. One whose model is not
+	// registered, or that reports none, then lacks the wanted one.
+	NamesModel bool
 	// Moved is set if a former process of this node may have run beside another instance, which
 	// cannot be silenced from here.
 	Moved bool

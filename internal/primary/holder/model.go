@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/primary/rollout"
+	"github.com/hastate/hastate/internal/state/modelref"
 	"github.com/hastate/hastate/internal/status/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -98,6 +99,9 @@ func (h *Holder) modelToLoad(snap Snapshot) *pb.ModelRef {
 	// After a failed load, a working instance keeps its model if a failed rollback has left that
 	// acceptable. Each further attempt would take a standby from the group.
 	has := cmp.Or(snap.Status.Model.GetDigest(), snap.Status.Started.GetDigest())
+	if modelref.Same(snap.Status.Model, snap.Wanted) {
+		has = want // its digest may not have been looked up yet
+	}
 	loadFailed := snap.Lacks != ""
 	if loadFailed && state != pb.InstanceState_INSTANCE_STATE_FAILED && rollout.Enough(snap.Rollout, has, want) {
 		return nil
@@ -107,7 +111,7 @@ func (h *Holder) modelToLoad(snap Snapshot) *pb.ModelRef {
 	// exceptions are a LIVE instance, which has none, a cold standby that never ran, which is
 	// started once to find out, and an instance that a rollout orders to load.
 	ordered := order == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING
-	mayHaveIt := has == "" && !snap.NeverRan && state != pb.InstanceState_INSTANCE_STATE_LIVE
+	mayHaveIt := has == "" && !h.cfg.NamesModel && !snap.NeverRan && state != pb.InstanceState_INSTANCE_STATE_LIVE
 	if mayHaveIt && !ordered {
 		return nil
 	}

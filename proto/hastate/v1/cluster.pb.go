@@ -395,8 +395,8 @@ type StatusRequest struct {
 	// Ask the other nodes for what only they know: what is wrong with them, which primaries drain there, and whom the
 	// leader misses. While one of them hangs that takes a quarter of a second.
 	AskOthers bool `protobuf:"varint,2,opt,name=ask_others,json=askOthers,proto3" json:"ask_others,omitempty"`
-	// Answer with the header and the leader alone, whatever else is asked for: to see whether the
-	// node answers.
+	// Answer with the header, the leader and the endpoints alone, whatever else is asked for: to see
+	// whether the node answers.
 	OnlyLeader    bool `protobuf:"varint,3,opt,name=only_leader,json=onlyLeader,proto3" json:"only_leader,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -512,7 +512,10 @@ type StatusResponse struct {
 	// The certificates that clients have presented in the last day, sorted by name. It needs ask_others.
 	ClientCertificates []*ClientCertificate `protobuf:"bytes,85,rep,name=client_certificates,json=clientCertificates,proto3" json:"client_certificates,omitempty"`
 	// The hosts that are out of service on purpose. What follows from that is not among the problems.
-	DrainedHosts  []*DrainedHost `protobuf:"bytes,90,rep,name=drained_hosts,json=drainedHosts,proto3" json:"drained_hosts,omitempty"`
+	DrainedHosts []*DrainedHost `protobuf:"bytes,90,rep,name=drained_hosts,json=drainedHosts,proto3" json:"drained_hosts,omitempty"`
+	// With only_leader: the addresses of the voters, which clients add to their endpoints.
+	// Only a caller on loopback gets loopback addresses.
+	Endpoints     []string `protobuf:"bytes,91,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -788,6 +791,13 @@ func (x *StatusResponse) GetClientCertificates() []*ClientCertificate {
 func (x *StatusResponse) GetDrainedHosts() []*DrainedHost {
 	if x != nil {
 		return x.DrainedHosts
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetEndpoints() []string {
+	if x != nil {
+		return x.Endpoints
 	}
 	return nil
 }
@@ -2997,7 +3007,7 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"ask_others\x18\x02 \x01(\bR\taskOthers\x12\x1f\n" +
 	"\vonly_leader\x18\x03 \x01(\bR\n" +
-	"onlyLeader\"\x92\x0e\n" +
+	"onlyLeader\"\xb0\x0e\n" +
 	"\x0eStatusResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12\x1d\n" +
 	"\n" +
@@ -3037,7 +3047,8 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\x15problem_since_unix_ms\x18Q \x03(\v22.hastate.v1.StatusResponse.ProblemSinceUnixMsEntryR\x12problemSinceUnixMs\x12<\n" +
 	"\x0fproblem_details\x18R \x03(\v2\x13.hastate.v1.ProblemR\x0eproblemDetails\x12N\n" +
 	"\x13client_certificates\x18U \x03(\v2\x1d.hastate.v1.ClientCertificateR\x12clientCertificates\x12<\n" +
-	"\rdrained_hosts\x18Z \x03(\v2\x17.hastate.v1.DrainedHostR\fdrainedHosts\x1aC\n" +
+	"\rdrained_hosts\x18Z \x03(\v2\x17.hastate.v1.DrainedHostR\fdrainedHosts\x12\x1c\n" +
+	"\tendpoints\x18[ \x03(\tR\tendpoints\x1aC\n" +
 	"\x15FailingPrimariesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aE\n" +

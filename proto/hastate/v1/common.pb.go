@@ -290,8 +290,8 @@ type ModelRef struct {
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Version, an opaque string chosen by whoever registered it.
 	Version string `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
-	// Content digest, "sha256:<64 hex digits>". Required to be promoted when the
-	// group asks for a model.
+	// Content digest, "sha256:<64 hex digits>". A server may leave it out: its
+	// model is then the registered one with this name and version.
 	Digest        string `protobuf:"bytes,3,opt,name=digest,proto3" json:"digest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

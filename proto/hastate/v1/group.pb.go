@@ -1650,6 +1650,132 @@ func (x *GetPrimaryResponse) GetGates() []string {
 	return nil
 }
 
+type WatchPrimaryRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Group; empty means "default".
+	Group         string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WatchPrimaryRequest) Reset() {
+	*x = WatchPrimaryRequest{}
+	mi := &file_hastate_v1_group_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WatchPrimaryRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WatchPrimaryRequest) ProtoMessage() {}
+
+func (x *WatchPrimaryRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_group_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WatchPrimaryRequest.ProtoReflect.Descriptor instead.
+func (*WatchPrimaryRequest) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *WatchPrimaryRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+// WatchPrimaryResponse has only its header while no primary serves.
+type WatchPrimaryResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *ReplyHeader           `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// Node beside the primary.
+	NodeId string `protobuf:"bytes,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	// Address of the primary for its clients. It is often on loopback: then use gates.
+	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
+	// Fencing token.
+	Epoch uint64 `protobuf:"varint,4,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// As in GetPrimaryResponse.
+	Gates         []string `protobuf:"bytes,5,rep,name=gates,proto3" json:"gates,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WatchPrimaryResponse) Reset() {
+	*x = WatchPrimaryResponse{}
+	mi := &file_hastate_v1_group_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WatchPrimaryResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WatchPrimaryResponse) ProtoMessage() {}
+
+func (x *WatchPrimaryResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_group_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WatchPrimaryResponse.ProtoReflect.Descriptor instead.
+func (*WatchPrimaryResponse) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *WatchPrimaryResponse) GetHeader() *ReplyHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *WatchPrimaryResponse) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *WatchPrimaryResponse) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *WatchPrimaryResponse) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *WatchPrimaryResponse) GetGates() []string {
+	if x != nil {
+		return x.Gates
+	}
+	return nil
+}
+
 type GetGroupRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Group         string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
@@ -1660,7 +1786,7 @@ type GetGroupRequest struct {
 
 func (x *GetGroupRequest) Reset() {
 	*x = GetGroupRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[12]
+	mi := &file_hastate_v1_group_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1672,7 +1798,7 @@ func (x *GetGroupRequest) String() string {
 func (*GetGroupRequest) ProtoMessage() {}
 
 func (x *GetGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[12]
+	mi := &file_hastate_v1_group_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1685,7 +1811,7 @@ func (x *GetGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGroupRequest.ProtoReflect.Descriptor instead.
 func (*GetGroupRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{12}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GetGroupRequest) GetGroup() string {
@@ -1717,7 +1843,7 @@ type GetGroupResponse struct {
 
 func (x *GetGroupResponse) Reset() {
 	*x = GetGroupResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[13]
+	mi := &file_hastate_v1_group_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1729,7 +1855,7 @@ func (x *GetGroupResponse) String() string {
 func (*GetGroupResponse) ProtoMessage() {}
 
 func (x *GetGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[13]
+	mi := &file_hastate_v1_group_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1742,7 +1868,7 @@ func (x *GetGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGroupResponse.ProtoReflect.Descriptor instead.
 func (*GetGroupResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{13}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *GetGroupResponse) GetHeader() *ReplyHeader {
@@ -1789,7 +1915,7 @@ type ListGroupsRequest struct {
 
 func (x *ListGroupsRequest) Reset() {
 	*x = ListGroupsRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[14]
+	mi := &file_hastate_v1_group_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1801,7 +1927,7 @@ func (x *ListGroupsRequest) String() string {
 func (*ListGroupsRequest) ProtoMessage() {}
 
 func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[14]
+	mi := &file_hastate_v1_group_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1814,7 +1940,7 @@ func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGroupsRequest.ProtoReflect.Descriptor instead.
 func (*ListGroupsRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{14}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ListGroupsRequest) GetLevel() ReadLevel {
@@ -1842,7 +1968,7 @@ type ListGroupsResponse struct {
 
 func (x *ListGroupsResponse) Reset() {
 	*x = ListGroupsResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[15]
+	mi := &file_hastate_v1_group_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1854,7 +1980,7 @@ func (x *ListGroupsResponse) String() string {
 func (*ListGroupsResponse) ProtoMessage() {}
 
 func (x *ListGroupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[15]
+	mi := &file_hastate_v1_group_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1867,7 +1993,7 @@ func (x *ListGroupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGroupsResponse.ProtoReflect.Descriptor instead.
 func (*ListGroupsResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{15}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ListGroupsResponse) GetHeader() *ReplyHeader {
@@ -1925,7 +2051,7 @@ type SessionUsage struct {
 
 func (x *SessionUsage) Reset() {
 	*x = SessionUsage{}
-	mi := &file_hastate_v1_group_proto_msgTypes[16]
+	mi := &file_hastate_v1_group_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1937,7 +2063,7 @@ func (x *SessionUsage) String() string {
 func (*SessionUsage) ProtoMessage() {}
 
 func (x *SessionUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[16]
+	mi := &file_hastate_v1_group_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1950,7 +2076,7 @@ func (x *SessionUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionUsage.ProtoReflect.Descriptor instead.
 func (*SessionUsage) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{16}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SessionUsage) GetGroup() string {
@@ -1986,7 +2112,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[17]
+	mi := &file_hastate_v1_group_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1998,7 +2124,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[17]
+	mi := &file_hastate_v1_group_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2011,7 +2137,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{17}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *WatchRequest) GetGroups() []string {
@@ -2057,7 +2183,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[18]
+	mi := &file_hastate_v1_group_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2069,7 +2195,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[18]
+	mi := &file_hastate_v1_group_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2082,7 +2208,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{18}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *WatchResponse) GetHeader() *ReplyHeader {
@@ -2159,13 +2285,15 @@ type ConfigureRequest struct {
 	DesiredModel *ModelRef `protobuf:"bytes,4,opt,name=desired_model,json=desiredModel,proto3" json:"desired_model,omitempty"`
 	// Forget the desired model.
 	ClearDesiredModel bool `protobuf:"varint,5,opt,name=clear_desired_model,json=clearDesiredModel,proto3" json:"clear_desired_model,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// Set desired_model even if none of the group's running servers has it.
+	Force         bool `protobuf:"varint,6,opt,name=force,proto3" json:"force,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ConfigureRequest) Reset() {
 	*x = ConfigureRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[19]
+	mi := &file_hastate_v1_group_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2177,7 +2305,7 @@ func (x *ConfigureRequest) String() string {
 func (*ConfigureRequest) ProtoMessage() {}
 
 func (x *ConfigureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[19]
+	mi := &file_hastate_v1_group_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2190,7 +2318,7 @@ func (x *ConfigureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigureRequest.ProtoReflect.Descriptor instead.
 func (*ConfigureRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{19}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ConfigureRequest) GetRequest() *RequestId {
@@ -2228,6 +2356,13 @@ func (x *ConfigureRequest) GetClearDesiredModel() bool {
 	return false
 }
 
+func (x *ConfigureRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
+}
+
 type ConfigureResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *ReplyHeader           `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -2238,7 +2373,7 @@ type ConfigureResponse struct {
 
 func (x *ConfigureResponse) Reset() {
 	*x = ConfigureResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[20]
+	mi := &file_hastate_v1_group_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2250,7 +2385,7 @@ func (x *ConfigureResponse) String() string {
 func (*ConfigureResponse) ProtoMessage() {}
 
 func (x *ConfigureResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[20]
+	mi := &file_hastate_v1_group_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2263,7 +2398,7 @@ func (x *ConfigureResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigureResponse.ProtoReflect.Descriptor instead.
 func (*ConfigureResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{20}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ConfigureResponse) GetHeader() *ReplyHeader {
@@ -2293,7 +2428,7 @@ type DeleteGroupRequest struct {
 
 func (x *DeleteGroupRequest) Reset() {
 	*x = DeleteGroupRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[21]
+	mi := &file_hastate_v1_group_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2305,7 +2440,7 @@ func (x *DeleteGroupRequest) String() string {
 func (*DeleteGroupRequest) ProtoMessage() {}
 
 func (x *DeleteGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[21]
+	mi := &file_hastate_v1_group_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2318,7 +2453,7 @@ func (x *DeleteGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteGroupRequest.ProtoReflect.Descriptor instead.
 func (*DeleteGroupRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{21}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DeleteGroupRequest) GetRequest() *RequestId {
@@ -2351,7 +2486,7 @@ type DeleteGroupResponse struct {
 
 func (x *DeleteGroupResponse) Reset() {
 	*x = DeleteGroupResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[22]
+	mi := &file_hastate_v1_group_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2363,7 +2498,7 @@ func (x *DeleteGroupResponse) String() string {
 func (*DeleteGroupResponse) ProtoMessage() {}
 
 func (x *DeleteGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[22]
+	mi := &file_hastate_v1_group_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2376,7 +2511,7 @@ func (x *DeleteGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteGroupResponse.ProtoReflect.Descriptor instead.
 func (*DeleteGroupResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{22}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DeleteGroupResponse) GetHeader() *ReplyHeader {
@@ -2401,7 +2536,7 @@ type SwitchoverRequest struct {
 
 func (x *SwitchoverRequest) Reset() {
 	*x = SwitchoverRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[23]
+	mi := &file_hastate_v1_group_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2413,7 +2548,7 @@ func (x *SwitchoverRequest) String() string {
 func (*SwitchoverRequest) ProtoMessage() {}
 
 func (x *SwitchoverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[23]
+	mi := &file_hastate_v1_group_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2426,7 +2561,7 @@ func (x *SwitchoverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchoverRequest.ProtoReflect.Descriptor instead.
 func (*SwitchoverRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{23}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SwitchoverRequest) GetGroup() string {
@@ -2467,7 +2602,7 @@ type SwitchoverResponse struct {
 
 func (x *SwitchoverResponse) Reset() {
 	*x = SwitchoverResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[24]
+	mi := &file_hastate_v1_group_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2479,7 +2614,7 @@ func (x *SwitchoverResponse) String() string {
 func (*SwitchoverResponse) ProtoMessage() {}
 
 func (x *SwitchoverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[24]
+	mi := &file_hastate_v1_group_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2492,7 +2627,7 @@ func (x *SwitchoverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchoverResponse.ProtoReflect.Descriptor instead.
 func (*SwitchoverResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{24}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SwitchoverResponse) GetHeader() *ReplyHeader {
@@ -2518,7 +2653,7 @@ type CancelSwitchoverRequest struct {
 
 func (x *CancelSwitchoverRequest) Reset() {
 	*x = CancelSwitchoverRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[25]
+	mi := &file_hastate_v1_group_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2530,7 +2665,7 @@ func (x *CancelSwitchoverRequest) String() string {
 func (*CancelSwitchoverRequest) ProtoMessage() {}
 
 func (x *CancelSwitchoverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[25]
+	mi := &file_hastate_v1_group_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2543,7 +2678,7 @@ func (x *CancelSwitchoverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelSwitchoverRequest.ProtoReflect.Descriptor instead.
 func (*CancelSwitchoverRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{25}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *CancelSwitchoverRequest) GetGroup() string {
@@ -2562,7 +2697,7 @@ type CancelSwitchoverResponse struct {
 
 func (x *CancelSwitchoverResponse) Reset() {
 	*x = CancelSwitchoverResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[26]
+	mi := &file_hastate_v1_group_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2574,7 +2709,7 @@ func (x *CancelSwitchoverResponse) String() string {
 func (*CancelSwitchoverResponse) ProtoMessage() {}
 
 func (x *CancelSwitchoverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[26]
+	mi := &file_hastate_v1_group_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2587,7 +2722,7 @@ func (x *CancelSwitchoverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelSwitchoverResponse.ProtoReflect.Descriptor instead.
 func (*CancelSwitchoverResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{26}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *CancelSwitchoverResponse) GetHeader() *ReplyHeader {
@@ -2618,7 +2753,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_hastate_v1_group_proto_msgTypes[27]
+	mi := &file_hastate_v1_group_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2630,7 +2765,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[27]
+	mi := &file_hastate_v1_group_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2643,7 +2778,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{27}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Drain) GetGroup() string {
@@ -2712,7 +2847,7 @@ type FailoverRequest struct {
 
 func (x *FailoverRequest) Reset() {
 	*x = FailoverRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[28]
+	mi := &file_hastate_v1_group_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2724,7 +2859,7 @@ func (x *FailoverRequest) String() string {
 func (*FailoverRequest) ProtoMessage() {}
 
 func (x *FailoverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[28]
+	mi := &file_hastate_v1_group_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2737,7 +2872,7 @@ func (x *FailoverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailoverRequest.ProtoReflect.Descriptor instead.
 func (*FailoverRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{28}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *FailoverRequest) GetGroup() string {
@@ -2785,7 +2920,7 @@ type FailoverResponse struct {
 
 func (x *FailoverResponse) Reset() {
 	*x = FailoverResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[29]
+	mi := &file_hastate_v1_group_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2797,7 +2932,7 @@ func (x *FailoverResponse) String() string {
 func (*FailoverResponse) ProtoMessage() {}
 
 func (x *FailoverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[29]
+	mi := &file_hastate_v1_group_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2810,7 +2945,7 @@ func (x *FailoverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailoverResponse.ProtoReflect.Descriptor instead.
 func (*FailoverResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{29}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *FailoverResponse) GetHeader() *ReplyHeader {
@@ -2837,7 +2972,7 @@ type PauseRequest struct {
 
 func (x *PauseRequest) Reset() {
 	*x = PauseRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[30]
+	mi := &file_hastate_v1_group_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2849,7 +2984,7 @@ func (x *PauseRequest) String() string {
 func (*PauseRequest) ProtoMessage() {}
 
 func (x *PauseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[30]
+	mi := &file_hastate_v1_group_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2862,7 +2997,7 @@ func (x *PauseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRequest.ProtoReflect.Descriptor instead.
 func (*PauseRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{30}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PauseRequest) GetGroup() string {
@@ -2888,7 +3023,7 @@ type PauseResponse struct {
 
 func (x *PauseResponse) Reset() {
 	*x = PauseResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[31]
+	mi := &file_hastate_v1_group_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2900,7 +3035,7 @@ func (x *PauseResponse) String() string {
 func (*PauseResponse) ProtoMessage() {}
 
 func (x *PauseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[31]
+	mi := &file_hastate_v1_group_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2913,7 +3048,7 @@ func (x *PauseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseResponse.ProtoReflect.Descriptor instead.
 func (*PauseResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{31}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *PauseResponse) GetHeader() *ReplyHeader {
@@ -2932,7 +3067,7 @@ type ResumeRequest struct {
 
 func (x *ResumeRequest) Reset() {
 	*x = ResumeRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[32]
+	mi := &file_hastate_v1_group_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2944,7 +3079,7 @@ func (x *ResumeRequest) String() string {
 func (*ResumeRequest) ProtoMessage() {}
 
 func (x *ResumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[32]
+	mi := &file_hastate_v1_group_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2957,7 +3092,7 @@ func (x *ResumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeRequest.ProtoReflect.Descriptor instead.
 func (*ResumeRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{32}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ResumeRequest) GetGroup() string {
@@ -2976,7 +3111,7 @@ type ResumeResponse struct {
 
 func (x *ResumeResponse) Reset() {
 	*x = ResumeResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[33]
+	mi := &file_hastate_v1_group_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2988,7 +3123,7 @@ func (x *ResumeResponse) String() string {
 func (*ResumeResponse) ProtoMessage() {}
 
 func (x *ResumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[33]
+	mi := &file_hastate_v1_group_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3001,7 +3136,7 @@ func (x *ResumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeResponse.ProtoReflect.Descriptor instead.
 func (*ResumeResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{33}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ResumeResponse) GetHeader() *ReplyHeader {
@@ -3026,7 +3161,7 @@ type HistoryRequest struct {
 
 func (x *HistoryRequest) Reset() {
 	*x = HistoryRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[34]
+	mi := &file_hastate_v1_group_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3038,7 +3173,7 @@ func (x *HistoryRequest) String() string {
 func (*HistoryRequest) ProtoMessage() {}
 
 func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[34]
+	mi := &file_hastate_v1_group_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3051,7 +3186,7 @@ func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryRequest.ProtoReflect.Descriptor instead.
 func (*HistoryRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{34}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *HistoryRequest) GetGroup() string {
@@ -3104,7 +3239,7 @@ type HistoryResponse struct {
 
 func (x *HistoryResponse) Reset() {
 	*x = HistoryResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[35]
+	mi := &file_hastate_v1_group_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3116,7 +3251,7 @@ func (x *HistoryResponse) String() string {
 func (*HistoryResponse) ProtoMessage() {}
 
 func (x *HistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[35]
+	mi := &file_hastate_v1_group_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3129,7 +3264,7 @@ func (x *HistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryResponse.ProtoReflect.Descriptor instead.
 func (*HistoryResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{35}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *HistoryResponse) GetHeader() *ReplyHeader {
@@ -3323,7 +3458,15 @@ const file_hastate_v1_group_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12-\n" +
 	"\aprimary\x18\x02 \x01(\v2\x13.hastate.v1.PrimaryR\aprimary\x123\n" +
 	"\tstaleness\x18\x03 \x01(\v2\x15.hastate.v1.StalenessR\tstaleness\x12\x14\n" +
-	"\x05gates\x18\x04 \x03(\tR\x05gates\"T\n" +
+	"\x05gates\x18\x04 \x03(\tR\x05gates\"+\n" +
+	"\x13WatchPrimaryRequest\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\"\xa6\x01\n" +
+	"\x14WatchPrimaryResponse\x12/\n" +
+	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12\x17\n" +
+	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x18\n" +
+	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x14\n" +
+	"\x05epoch\x18\x04 \x01(\x04R\x05epoch\x12\x14\n" +
+	"\x05gates\x18\x05 \x03(\tR\x05gates\"T\n" +
 	"\x0fGetGroupRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12+\n" +
 	"\x05level\x18\x02 \x01(\x0e2\x15.hastate.v1.ReadLevelR\x05level\"\xf8\x01\n" +
@@ -3360,13 +3503,14 @@ const file_hastate_v1_group_proto_rawDesc = "" +
 	"\theartbeat\x18\x06 \x01(\bR\theartbeat\x121\n" +
 	"\tprimaries\x18\a \x03(\v2\x13.hastate.v1.PrimaryR\tprimaries\x12\x18\n" +
 	"\adeleted\x18\b \x01(\bR\adeleted\x12\x14\n" +
-	"\x05gates\x18\t \x03(\tR\x05gates\"\xf5\x01\n" +
+	"\x05gates\x18\t \x03(\tR\x05gates\"\x8b\x02\n" +
 	"\x10ConfigureRequest\x12/\n" +
 	"\arequest\x18\x01 \x01(\v2\x15.hastate.v1.RequestIdR\arequest\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12/\n" +
 	"\x06policy\x18\x03 \x01(\v2\x17.hastate.v1.GroupPolicyR\x06policy\x129\n" +
 	"\rdesired_model\x18\x04 \x01(\v2\x14.hastate.v1.ModelRefR\fdesiredModel\x12.\n" +
-	"\x13clear_desired_model\x18\x05 \x01(\bR\x11clearDesiredModel\"m\n" +
+	"\x13clear_desired_model\x18\x05 \x01(\bR\x11clearDesiredModel\x12\x14\n" +
+	"\x05force\x18\x06 \x01(\bR\x05force\"m\n" +
 	"\x11ConfigureResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12'\n" +
 	"\x05group\x18\x02 \x01(\v2\x11.hastate.v1.GroupR\x05group\"w\n" +
@@ -3463,10 +3607,11 @@ const file_hastate_v1_group_proto_rawDesc = "" +
 	"\x1aTRANSITION_OUTCOME_PENDING\x10\x01\x12\x1e\n" +
 	"\x1aTRANSITION_OUTCOME_SERVING\x10\x02\x12\x1d\n" +
 	"\x19TRANSITION_OUTCOME_FAILED\x10\x03\x12 \n" +
-	"\x1cTRANSITION_OUTCOME_CANCELLED\x10\x042\xff\x06\n" +
+	"\x1cTRANSITION_OUTCOME_CANCELLED\x10\x042\xd4\a\n" +
 	"\fGroupService\x12K\n" +
 	"\n" +
-	"GetPrimary\x12\x1d.hastate.v1.GetPrimaryRequest\x1a\x1e.hastate.v1.GetPrimaryResponse\x12E\n" +
+	"GetPrimary\x12\x1d.hastate.v1.GetPrimaryRequest\x1a\x1e.hastate.v1.GetPrimaryResponse\x12S\n" +
+	"\fWatchPrimary\x12\x1f.hastate.v1.WatchPrimaryRequest\x1a .hastate.v1.WatchPrimaryResponse0\x01\x12E\n" +
 	"\bGetGroup\x12\x1b.hastate.v1.GetGroupRequest\x1a\x1c.hastate.v1.GetGroupResponse\x12K\n" +
 	"\n" +
 	"ListGroups\x12\x1d.hastate.v1.ListGroupsRequest\x1a\x1e.hastate.v1.ListGroupsResponse\x12>\n" +
@@ -3494,7 +3639,7 @@ func file_hastate_v1_group_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_group_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_hastate_v1_group_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
+var file_hastate_v1_group_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
 var file_hastate_v1_group_proto_goTypes = []any{
 	(GroupPhase)(0),                  // 0: hastate.v1.GroupPhase
 	(SpareNeed)(0),                   // 1: hastate.v1.SpareNeed
@@ -3512,127 +3657,132 @@ var file_hastate_v1_group_proto_goTypes = []any{
 	(*Transition)(nil),               // 13: hastate.v1.Transition
 	(*GetPrimaryRequest)(nil),        // 14: hastate.v1.GetPrimaryRequest
 	(*GetPrimaryResponse)(nil),       // 15: hastate.v1.GetPrimaryResponse
-	(*GetGroupRequest)(nil),          // 16: hastate.v1.GetGroupRequest
-	(*GetGroupResponse)(nil),         // 17: hastate.v1.GetGroupResponse
-	(*ListGroupsRequest)(nil),        // 18: hastate.v1.ListGroupsRequest
-	(*ListGroupsResponse)(nil),       // 19: hastate.v1.ListGroupsResponse
-	(*SessionUsage)(nil),             // 20: hastate.v1.SessionUsage
-	(*WatchRequest)(nil),             // 21: hastate.v1.WatchRequest
-	(*WatchResponse)(nil),            // 22: hastate.v1.WatchResponse
-	(*ConfigureRequest)(nil),         // 23: hastate.v1.ConfigureRequest
-	(*ConfigureResponse)(nil),        // 24: hastate.v1.ConfigureResponse
-	(*DeleteGroupRequest)(nil),       // 25: hastate.v1.DeleteGroupRequest
-	(*DeleteGroupResponse)(nil),      // 26: hastate.v1.DeleteGroupResponse
-	(*SwitchoverRequest)(nil),        // 27: hastate.v1.SwitchoverRequest
-	(*SwitchoverResponse)(nil),       // 28: hastate.v1.SwitchoverResponse
-	(*CancelSwitchoverRequest)(nil),  // 29: hastate.v1.CancelSwitchoverRequest
-	(*CancelSwitchoverResponse)(nil), // 30: hastate.v1.CancelSwitchoverResponse
-	(*Drain)(nil),                    // 31: hastate.v1.Drain
-	(*FailoverRequest)(nil),          // 32: hastate.v1.FailoverRequest
-	(*FailoverResponse)(nil),         // 33: hastate.v1.FailoverResponse
-	(*PauseRequest)(nil),             // 34: hastate.v1.PauseRequest
-	(*PauseResponse)(nil),            // 35: hastate.v1.PauseResponse
-	(*ResumeRequest)(nil),            // 36: hastate.v1.ResumeRequest
-	(*ResumeResponse)(nil),           // 37: hastate.v1.ResumeResponse
-	(*HistoryRequest)(nil),           // 38: hastate.v1.HistoryRequest
-	(*HistoryResponse)(nil),          // 39: hastate.v1.HistoryResponse
-	nil,                              // 40: hastate.v1.HistoryResponse.OutagesEntry
-	(*ModelRef)(nil),                 // 41: hastate.v1.ModelRef
-	(InstanceState)(0),               // 42: hastate.v1.InstanceState
-	(ReadLevel)(0),                   // 43: hastate.v1.ReadLevel
-	(*ReplyHeader)(nil),              // 44: hastate.v1.ReplyHeader
-	(*Staleness)(nil),                // 45: hastate.v1.Staleness
-	(*RequestId)(nil),                // 46: hastate.v1.RequestId
-	(*Outage)(nil),                   // 47: hastate.v1.Outage
+	(*WatchPrimaryRequest)(nil),      // 16: hastate.v1.WatchPrimaryRequest
+	(*WatchPrimaryResponse)(nil),     // 17: hastate.v1.WatchPrimaryResponse
+	(*GetGroupRequest)(nil),          // 18: hastate.v1.GetGroupRequest
+	(*GetGroupResponse)(nil),         // 19: hastate.v1.GetGroupResponse
+	(*ListGroupsRequest)(nil),        // 20: hastate.v1.ListGroupsRequest
+	(*ListGroupsResponse)(nil),       // 21: hastate.v1.ListGroupsResponse
+	(*SessionUsage)(nil),             // 22: hastate.v1.SessionUsage
+	(*WatchRequest)(nil),             // 23: hastate.v1.WatchRequest
+	(*WatchResponse)(nil),            // 24: hastate.v1.WatchResponse
+	(*ConfigureRequest)(nil),         // 25: hastate.v1.ConfigureRequest
+	(*ConfigureResponse)(nil),        // 26: hastate.v1.ConfigureResponse
+	(*DeleteGroupRequest)(nil),       // 27: hastate.v1.DeleteGroupRequest
+	(*DeleteGroupResponse)(nil),      // 28: hastate.v1.DeleteGroupResponse
+	(*SwitchoverRequest)(nil),        // 29: hastate.v1.SwitchoverRequest
+	(*SwitchoverResponse)(nil),       // 30: hastate.v1.SwitchoverResponse
+	(*CancelSwitchoverRequest)(nil),  // 31: hastate.v1.CancelSwitchoverRequest
+	(*CancelSwitchoverResponse)(nil), // 32: hastate.v1.CancelSwitchoverResponse
+	(*Drain)(nil),                    // 33: hastate.v1.Drain
+	(*FailoverRequest)(nil),          // 34: hastate.v1.FailoverRequest
+	(*FailoverResponse)(nil),         // 35: hastate.v1.FailoverResponse
+	(*PauseRequest)(nil),             // 36: hastate.v1.PauseRequest
+	(*PauseResponse)(nil),            // 37: hastate.v1.PauseResponse
+	(*ResumeRequest)(nil),            // 38: hastate.v1.ResumeRequest
+	(*ResumeResponse)(nil),           // 39: hastate.v1.ResumeResponse
+	(*HistoryRequest)(nil),           // 40: hastate.v1.HistoryRequest
+	(*HistoryResponse)(nil),          // 41: hastate.v1.HistoryResponse
+	nil,                              // 42: hastate.v1.HistoryResponse.OutagesEntry
+	(*ModelRef)(nil),                 // 43: hastate.v1.ModelRef
+	(InstanceState)(0),               // 44: hastate.v1.InstanceState
+	(ReadLevel)(0),                   // 45: hastate.v1.ReadLevel
+	(*ReplyHeader)(nil),              // 46: hastate.v1.ReplyHeader
+	(*Staleness)(nil),                // 47: hastate.v1.Staleness
+	(*RequestId)(nil),                // 48: hastate.v1.RequestId
+	(*Outage)(nil),                   // 49: hastate.v1.Outage
 }
 var file_hastate_v1_group_proto_depIdxs = []int32{
 	0,  // 0: hastate.v1.Group.phase:type_name -> hastate.v1.GroupPhase
 	4,  // 1: hastate.v1.Group.policy:type_name -> hastate.v1.GroupPolicy
-	41, // 2: hastate.v1.Group.desired_model:type_name -> hastate.v1.ModelRef
-	42, // 3: hastate.v1.Instance.state:type_name -> hastate.v1.InstanceState
-	41, // 4: hastate.v1.Instance.model:type_name -> hastate.v1.ModelRef
+	43, // 2: hastate.v1.Group.desired_model:type_name -> hastate.v1.ModelRef
+	44, // 3: hastate.v1.Instance.state:type_name -> hastate.v1.InstanceState
+	43, // 4: hastate.v1.Instance.model:type_name -> hastate.v1.ModelRef
 	11, // 5: hastate.v1.Instance.tags:type_name -> hastate.v1.InstanceTags
 	1,  // 6: hastate.v1.Spare.need:type_name -> hastate.v1.SpareNeed
 	1,  // 7: hastate.v1.Spare.rival_need:type_name -> hastate.v1.SpareNeed
 	10, // 8: hastate.v1.ServerUptime.last_event:type_name -> hastate.v1.ServerEvent
 	0,  // 9: hastate.v1.Primary.phase:type_name -> hastate.v1.GroupPhase
-	41, // 10: hastate.v1.Primary.model:type_name -> hastate.v1.ModelRef
+	43, // 10: hastate.v1.Primary.model:type_name -> hastate.v1.ModelRef
 	2,  // 11: hastate.v1.Transition.kind:type_name -> hastate.v1.TransitionKind
 	3,  // 12: hastate.v1.Transition.outcome:type_name -> hastate.v1.TransitionOutcome
-	43, // 13: hastate.v1.GetPrimaryRequest.level:type_name -> hastate.v1.ReadLevel
-	44, // 14: hastate.v1.GetPrimaryResponse.header:type_name -> hastate.v1.ReplyHeader
+	45, // 13: hastate.v1.GetPrimaryRequest.level:type_name -> hastate.v1.ReadLevel
+	46, // 14: hastate.v1.GetPrimaryResponse.header:type_name -> hastate.v1.ReplyHeader
 	12, // 15: hastate.v1.GetPrimaryResponse.primary:type_name -> hastate.v1.Primary
-	45, // 16: hastate.v1.GetPrimaryResponse.staleness:type_name -> hastate.v1.Staleness
-	43, // 17: hastate.v1.GetGroupRequest.level:type_name -> hastate.v1.ReadLevel
-	44, // 18: hastate.v1.GetGroupResponse.header:type_name -> hastate.v1.ReplyHeader
-	5,  // 19: hastate.v1.GetGroupResponse.group:type_name -> hastate.v1.Group
-	6,  // 20: hastate.v1.GetGroupResponse.instances:type_name -> hastate.v1.Instance
-	12, // 21: hastate.v1.GetGroupResponse.primary:type_name -> hastate.v1.Primary
-	31, // 22: hastate.v1.GetGroupResponse.drain:type_name -> hastate.v1.Drain
-	43, // 23: hastate.v1.ListGroupsRequest.level:type_name -> hastate.v1.ReadLevel
-	44, // 24: hastate.v1.ListGroupsResponse.header:type_name -> hastate.v1.ReplyHeader
-	5,  // 25: hastate.v1.ListGroupsResponse.groups:type_name -> hastate.v1.Group
-	6,  // 26: hastate.v1.ListGroupsResponse.instances:type_name -> hastate.v1.Instance
-	12, // 27: hastate.v1.ListGroupsResponse.primaries:type_name -> hastate.v1.Primary
-	31, // 28: hastate.v1.ListGroupsResponse.drains:type_name -> hastate.v1.Drain
-	20, // 29: hastate.v1.ListGroupsResponse.session_usage:type_name -> hastate.v1.SessionUsage
-	44, // 30: hastate.v1.WatchResponse.header:type_name -> hastate.v1.ReplyHeader
-	5,  // 31: hastate.v1.WatchResponse.group:type_name -> hastate.v1.Group
-	12, // 32: hastate.v1.WatchResponse.primary:type_name -> hastate.v1.Primary
-	13, // 33: hastate.v1.WatchResponse.transition:type_name -> hastate.v1.Transition
-	12, // 34: hastate.v1.WatchResponse.primaries:type_name -> hastate.v1.Primary
-	46, // 35: hastate.v1.ConfigureRequest.request:type_name -> hastate.v1.RequestId
-	4,  // 36: hastate.v1.ConfigureRequest.policy:type_name -> hastate.v1.GroupPolicy
-	41, // 37: hastate.v1.ConfigureRequest.desired_model:type_name -> hastate.v1.ModelRef
-	44, // 38: hastate.v1.ConfigureResponse.header:type_name -> hastate.v1.ReplyHeader
-	5,  // 39: hastate.v1.ConfigureResponse.group:type_name -> hastate.v1.Group
-	46, // 40: hastate.v1.DeleteGroupRequest.request:type_name -> hastate.v1.RequestId
-	44, // 41: hastate.v1.DeleteGroupResponse.header:type_name -> hastate.v1.ReplyHeader
-	44, // 42: hastate.v1.SwitchoverResponse.header:type_name -> hastate.v1.ReplyHeader
-	13, // 43: hastate.v1.SwitchoverResponse.transition:type_name -> hastate.v1.Transition
-	44, // 44: hastate.v1.CancelSwitchoverResponse.header:type_name -> hastate.v1.ReplyHeader
-	44, // 45: hastate.v1.FailoverResponse.header:type_name -> hastate.v1.ReplyHeader
-	13, // 46: hastate.v1.FailoverResponse.transition:type_name -> hastate.v1.Transition
-	44, // 47: hastate.v1.PauseResponse.header:type_name -> hastate.v1.ReplyHeader
-	44, // 48: hastate.v1.ResumeResponse.header:type_name -> hastate.v1.ReplyHeader
-	43, // 49: hastate.v1.HistoryRequest.level:type_name -> hastate.v1.ReadLevel
-	44, // 50: hastate.v1.HistoryResponse.header:type_name -> hastate.v1.ReplyHeader
-	13, // 51: hastate.v1.HistoryResponse.transitions:type_name -> hastate.v1.Transition
-	13, // 52: hastate.v1.HistoryResponse.cancelled:type_name -> hastate.v1.Transition
-	40, // 53: hastate.v1.HistoryResponse.outages:type_name -> hastate.v1.HistoryResponse.OutagesEntry
-	47, // 54: hastate.v1.HistoryResponse.other_outages:type_name -> hastate.v1.Outage
-	8,  // 55: hastate.v1.HistoryResponse.spare_moves:type_name -> hastate.v1.SpareMove
-	10, // 56: hastate.v1.HistoryResponse.server_events:type_name -> hastate.v1.ServerEvent
-	47, // 57: hastate.v1.HistoryResponse.OutagesEntry.value:type_name -> hastate.v1.Outage
-	14, // 58: hastate.v1.GroupService.GetPrimary:input_type -> hastate.v1.GetPrimaryRequest
-	16, // 59: hastate.v1.GroupService.GetGroup:input_type -> hastate.v1.GetGroupRequest
-	18, // 60: hastate.v1.GroupService.ListGroups:input_type -> hastate.v1.ListGroupsRequest
-	21, // 61: hastate.v1.GroupService.Watch:input_type -> hastate.v1.WatchRequest
-	23, // 62: hastate.v1.GroupService.Configure:input_type -> hastate.v1.ConfigureRequest
-	25, // 63: hastate.v1.GroupService.DeleteGroup:input_type -> hastate.v1.DeleteGroupRequest
-	27, // 64: hastate.v1.GroupService.Switchover:input_type -> hastate.v1.SwitchoverRequest
-	29, // 65: hastate.v1.GroupService.CancelSwitchover:input_type -> hastate.v1.CancelSwitchoverRequest
-	32, // 66: hastate.v1.GroupService.Failover:input_type -> hastate.v1.FailoverRequest
-	34, // 67: hastate.v1.GroupService.Pause:input_type -> hastate.v1.PauseRequest
-	36, // 68: hastate.v1.GroupService.Resume:input_type -> hastate.v1.ResumeRequest
-	38, // 69: hastate.v1.GroupService.History:input_type -> hastate.v1.HistoryRequest
-	15, // 70: hastate.v1.GroupService.GetPrimary:output_type -> hastate.v1.GetPrimaryResponse
-	17, // 71: hastate.v1.GroupService.GetGroup:output_type -> hastate.v1.GetGroupResponse
-	19, // 72: hastate.v1.GroupService.ListGroups:output_type -> hastate.v1.ListGroupsResponse
-	22, // 73: hastate.v1.GroupService.Watch:output_type -> hastate.v1.WatchResponse
-	24, // 74: hastate.v1.GroupService.Configure:output_type -> hastate.v1.ConfigureResponse
-	26, // 75: hastate.v1.GroupService.DeleteGroup:output_type -> hastate.v1.DeleteGroupResponse
-	28, // 76: hastate.v1.GroupService.Switchover:output_type -> hastate.v1.SwitchoverResponse
-	30, // 77: hastate.v1.GroupService.CancelSwitchover:output_type -> hastate.v1.CancelSwitchoverResponse
-	33, // 78: hastate.v1.GroupService.Failover:output_type -> hastate.v1.FailoverResponse
-	35, // 79: hastate.v1.GroupService.Pause:output_type -> hastate.v1.PauseResponse
-	37, // 80: hastate.v1.GroupService.Resume:output_type -> hastate.v1.ResumeResponse
-	39, // 81: hastate.v1.GroupService.History:output_type -> hastate.v1.HistoryResponse
-	70, // [70:82] is the sub-list for method output_type
-	58, // [58:70] is the sub-list for method input_type
-	58, // [58:58] is the sub-list for extension type_name
-	58, // [58:58] is the sub-list for extension extendee
-	0,  // [0:58] is the sub-list for field type_name
+	47, // 16: hastate.v1.GetPrimaryResponse.staleness:type_name -> hastate.v1.Staleness
+	46, // 17: hastate.v1.WatchPrimaryResponse.header:type_name -> hastate.v1.ReplyHeader
+	45, // 18: hastate.v1.GetGroupRequest.level:type_name -> hastate.v1.ReadLevel
+	46, // 19: hastate.v1.GetGroupResponse.header:type_name -> hastate.v1.ReplyHeader
+	5,  // 20: hastate.v1.GetGroupResponse.group:type_name -> hastate.v1.Group
+	6,  // 21: hastate.v1.GetGroupResponse.instances:type_name -> hastate.v1.Instance
+	12, // 22: hastate.v1.GetGroupResponse.primary:type_name -> hastate.v1.Primary
+	33, // 23: hastate.v1.GetGroupResponse.drain:type_name -> hastate.v1.Drain
+	45, // 24: hastate.v1.ListGroupsRequest.level:type_name -> hastate.v1.ReadLevel
+	46, // 25: hastate.v1.ListGroupsResponse.header:type_name -> hastate.v1.ReplyHeader
+	5,  // 26: hastate.v1.ListGroupsResponse.groups:type_name -> hastate.v1.Group
+	6,  // 27: hastate.v1.ListGroupsResponse.instances:type_name -> hastate.v1.Instance
+	12, // 28: hastate.v1.ListGroupsResponse.primaries:type_name -> hastate.v1.Primary
+	33, // 29: hastate.v1.ListGroupsResponse.drains:type_name -> hastate.v1.Drain
+	22, // 30: hastate.v1.ListGroupsResponse.session_usage:type_name -> hastate.v1.SessionUsage
+	46, // 31: hastate.v1.WatchResponse.header:type_name -> hastate.v1.ReplyHeader
+	5,  // 32: hastate.v1.WatchResponse.group:type_name -> hastate.v1.Group
+	12, // 33: hastate.v1.WatchResponse.primary:type_name -> hastate.v1.Primary
+	13, // 34: hastate.v1.WatchResponse.transition:type_name -> hastate.v1.Transition
+	12, // 35: hastate.v1.WatchResponse.primaries:type_name -> hastate.v1.Primary
+	48, // 36: hastate.v1.ConfigureRequest.request:type_name -> hastate.v1.RequestId
+	4,  // 37: hastate.v1.ConfigureRequest.policy:type_name -> hastate.v1.GroupPolicy
+	43, // 38: hastate.v1.ConfigureRequest.desired_model:type_name -> hastate.v1.ModelRef
+	46, // 39: hastate.v1.ConfigureResponse.header:type_name -> hastate.v1.ReplyHeader
+	5,  // 40: hastate.v1.ConfigureResponse.group:type_name -> hastate.v1.Group
+	48, // 41: hastate.v1.DeleteGroupRequest.request:type_name -> hastate.v1.RequestId
+	46, // 42: hastate.v1.DeleteGroupResponse.header:type_name -> hastate.v1.ReplyHeader
+	46, // 43: hastate.v1.SwitchoverResponse.header:type_name -> hastate.v1.ReplyHeader
+	13, // 44: hastate.v1.SwitchoverResponse.transition:type_name -> hastate.v1.Transition
+	46, // 45: hastate.v1.CancelSwitchoverResponse.header:type_name -> hastate.v1.ReplyHeader
+	46, // 46: hastate.v1.FailoverResponse.header:type_name -> hastate.v1.ReplyHeader
+	13, // 47: hastate.v1.FailoverResponse.transition:type_name -> hastate.v1.Transition
+	46, // 48: hastate.v1.PauseResponse.header:type_name -> hastate.v1.ReplyHeader
+	46, // 49: hastate.v1.ResumeResponse.header:type_name -> hastate.v1.ReplyHeader
+	45, // 50: hastate.v1.HistoryRequest.level:type_name -> hastate.v1.ReadLevel
+	46, // 51: hastate.v1.HistoryResponse.header:type_name -> hastate.v1.ReplyHeader
+	13, // 52: hastate.v1.HistoryResponse.transitions:type_name -> hastate.v1.Transition
+	13, // 53: hastate.v1.HistoryResponse.cancelled:type_name -> hastate.v1.Transition
+	42, // 54: hastate.v1.HistoryResponse.outages:type_name -> hastate.v1.HistoryResponse.OutagesEntry
+	49, // 55: hastate.v1.HistoryResponse.other_outages:type_name -> hastate.v1.Outage
+	8,  // 56: hastate.v1.HistoryResponse.spare_moves:type_name -> hastate.v1.SpareMove
+	10, // 57: hastate.v1.HistoryResponse.server_events:type_name -> hastate.v1.ServerEvent
+	49, // 58: hastate.v1.HistoryResponse.OutagesEntry.value:type_name -> hastate.v1.Outage
+	14, // 59: hastate.v1.GroupService.GetPrimary:input_type -> hastate.v1.GetPrimaryRequest
+	16, // 60: hastate.v1.GroupService.WatchPrimary:input_type -> hastate.v1.WatchPrimaryRequest
+	18, // 61: hastate.v1.GroupService.GetGroup:input_type -> hastate.v1.GetGroupRequest
+	20, // 62: hastate.v1.GroupService.ListGroups:input_type -> hastate.v1.ListGroupsRequest
+	23, // 63: hastate.v1.GroupService.Watch:input_type -> hastate.v1.WatchRequest
+	25, // 64: hastate.v1.GroupService.Configure:input_type -> hastate.v1.ConfigureRequest
+	27, // 65: hastate.v1.GroupService.DeleteGroup:input_type -> hastate.v1.DeleteGroupRequest
+	29, // 66: hastate.v1.GroupService.Switchover:input_type -> hastate.v1.SwitchoverRequest
+	31, // 67: hastate.v1.GroupService.CancelSwitchover:input_type -> hastate.v1.CancelSwitchoverRequest
+	34, // 68: hastate.v1.GroupService.Failover:input_type -> hastate.v1.FailoverRequest
+	36, // 69: hastate.v1.GroupService.Pause:input_type -> hastate.v1.PauseRequest
+	38, // 70: hastate.v1.GroupService.Resume:input_type -> hastate.v1.ResumeRequest
+	40, // 71: hastate.v1.GroupService.History:input_type -> hastate.v1.HistoryRequest
+	15, // 72: hastate.v1.GroupService.GetPrimary:output_type -> hastate.v1.GetPrimaryResponse
+	17, // 73: hastate.v1.GroupService.WatchPrimary:output_type -> hastate.v1.WatchPrimaryResponse
+	19, // 74: hastate.v1.GroupService.GetGroup:output_type -> hastate.v1.GetGroupResponse
+	21, // 75: hastate.v1.GroupService.ListGroups:output_type -> hastate.v1.ListGroupsResponse
+	24, // 76: hastate.v1.GroupService.Watch:output_type -> hastate.v1.WatchResponse
+	26, // 77: hastate.v1.GroupService.Configure:output_type -> hastate.v1.ConfigureResponse
+	28, // 78: hastate.v1.GroupService.DeleteGroup:output_type -> hastate.v1.DeleteGroupResponse
+	30, // 79: hastate.v1.GroupService.Switchover:output_type -> hastate.v1.SwitchoverResponse
+	32, // 80: hastate.v1.GroupService.CancelSwitchover:output_type -> hastate.v1.CancelSwitchoverResponse
+	35, // 81: hastate.v1.GroupService.Failover:output_type -> hastate.v1.FailoverResponse
+	37, // 82: hastate.v1.GroupService.Pause:output_type -> hastate.v1.PauseResponse
+	39, // 83: hastate.v1.GroupService.Resume:output_type -> hastate.v1.ResumeResponse
+	41, // 84: hastate.v1.GroupService.History:output_type -> hastate.v1.HistoryResponse
+	72, // [72:85] is the sub-list for method output_type
+	59, // [59:72] is the sub-list for method input_type
+	59, // [59:59] is the sub-list for extension type_name
+	59, // [59:59] is the sub-list for extension extendee
+	0,  // [0:59] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_group_proto_init() }
@@ -3645,14 +3795,14 @@ func file_hastate_v1_group_proto_init() {
 	file_hastate_v1_instance_proto_init()
 	file_hastate_v1_group_proto_msgTypes[2].OneofWrappers = []any{}
 	file_hastate_v1_group_proto_msgTypes[5].OneofWrappers = []any{}
-	file_hastate_v1_group_proto_msgTypes[28].OneofWrappers = []any{}
+	file_hastate_v1_group_proto_msgTypes[30].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_group_proto_rawDesc), len(file_hastate_v1_group_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   37,
+			NumMessages:   39,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

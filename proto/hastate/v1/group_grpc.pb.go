@@ -22,6 +22,7 @@ const _ = grpc.SupportPackageIsVersion9
 
 const (
 	GroupService_GetPrimary_FullMethodName       = "/hastate.v1.GroupService/GetPrimary"
+	GroupService_WatchPrimary_FullMethodName     = "/hastate.v1.GroupService/WatchPrimary"
 	GroupService_GetGroup_FullMethodName         = "/hastate.v1.GroupService/GetGroup"
 	GroupService_ListGroups_FullMethodName       = "/hastate.v1.GroupService/ListGroups"
 	GroupService_Watch_FullMethodName            = "/hastate.v1.GroupService/Watch"
@@ -45,6 +46,11 @@ type GroupServiceClient interface {
 	// NOT_FOUND if the group does not exist; a vacant group is answered with an
 	// empty node_id.
 	GetPrimary(ctx context.Context, in *GetPrimaryRequest, opts ...grpc.CallOption) (*GetPrimaryResponse, error)
+	// WatchPrimary sends a group's primary at once, and again when it changes. A
+	// quorum confirms each message, so the newest one is right, whichever node sent it.
+	// The call needs a deadline of at most a minute, because a frozen node cannot end
+	// it. Whenever it ends, call the next node. NOT_FOUND if the group does not exist.
+	WatchPrimary(ctx context.Context, in *WatchPrimaryRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchPrimaryResponse], error)
 	// GetGroup returns the whole record of a group with its instances.
 	GetGroup(ctx context.Context, in *GetGroupRequest, opts ...grpc.CallOption) (*GetGroupResponse, error)
 	// ListGroups returns all groups.
@@ -98,6 +104,25 @@ func (c *groupServiceClient) GetPrimary(ctx context.Context, in *GetPrimaryReque
 	return out, nil
 }
 
+func (c *groupServiceClient) WatchPrimary(ctx context.Context, in *WatchPrimaryRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchPrimaryResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &GroupService_ServiceDesc.Streams[0], GroupService_WatchPrimary_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[WatchPrimaryRequest, WatchPrimaryResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type GroupService_WatchPrimaryClient = grpc.ServerStreamingClient[WatchPrimaryResponse]
+
 func (c *groupServiceClient) GetGroup(ctx context.Context, in *GetGroupRequest, opts ...grpc.CallOption) (*GetGroupResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetGroupResponse)
@@ -120,7 +145,7 @@ func (c *groupServiceClient) ListGroups(ctx context.Context, in *ListGroupsReque
 
 func (c *groupServiceClient) Watch(ctx context.Context, in *WatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &GroupService_ServiceDesc.Streams[0], GroupService_Watch_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &GroupService_ServiceDesc.Streams[1], GroupService_Watch_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -227,6 +252,11 @@ type GroupServiceServer interface {
 	// NOT_FOUND if the group does not exist; a vacant group is answered with an
 	// empty node_id.
 	GetPrimary(context.Context, *GetPrimaryRequest) (*GetPrimaryResponse, error)
+	// WatchPrimary sends a group's primary at once, and again when it changes. A
+	// quorum confirms each message, so the newest one is right, whichever node sent it.
+	// The call needs a deadline of at most a minute, because a frozen node cannot end
+	// it. Whenever it ends, call the next node. NOT_FOUND if the group does not exist.
+	WatchPrimary(*WatchPrimaryRequest, grpc.ServerStreamingServer[WatchPrimaryResponse]) error
 	// GetGroup returns the whole record of a group with its instances.
 	GetGroup(context.Context, *GetGroupRequest) (*GetGroupResponse, error)
 	// ListGroups returns all groups.
@@ -272,6 +302,9 @@ type UnimplementedGroupServiceServer struct{}
 
 func (UnimplementedGroupServiceServer) GetPrimary(context.Context, *GetPrimaryRequest) (*GetPrimaryResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetPrimary not implemented")
+}
+func (UnimplementedGroupServiceServer) WatchPrimary(*WatchPrimaryRequest, grpc.ServerStreamingServer[WatchPrimaryResponse]) error {
+	return status.Error(codes.Unimplemented, "method WatchPrimary not implemented")
 }
 func (UnimplementedGroupServiceServer) GetGroup(context.Context, *GetGroupRequest) (*GetGroupResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetGroup not implemented")
@@ -344,6 +377,17 @@ func _GroupService_GetPrimary_Handler(srv interface{}, ctx context.Context, dec 
 	}
 	return interceptor(ctx, in, info, handler)
 }
+
+func _GroupService_WatchPrimary_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(WatchPrimaryRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(GroupServiceServer).WatchPrimary(m, &grpc.GenericServerStream[WatchPrimaryRequest, WatchPrimaryResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type GroupService_WatchPrimaryServer = grpc.ServerStreamingServer[WatchPrimaryResponse]
 
 func _GroupService_GetGroup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(GetGroupRequest)
@@ -589,6 +633,11 @@ var GroupService_ServiceDesc = grpc.ServiceDesc{
 		},
 	},
 	Streams: []grpc.StreamDesc{
+		{
+			StreamName:    "WatchPrimary",
+			Handler:       _GroupService_WatchPrimary_Handler,
+			ServerStreams: true,
+		},
 		{
 			StreamName:    "Watch",
 			Handler:       _GroupService_Watch_Handler,

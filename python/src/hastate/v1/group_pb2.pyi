@@ -324,6 +324,26 @@ class GetPrimaryResponse(_message.Message):
     gates: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., primary: _Optional[_Union[Primary, _Mapping]] = ..., staleness: _Optional[_Union[_common_pb2.Staleness, _Mapping]] = ..., gates: _Optional[_Iterable[str]] = ...) -> None: ...
 
+class WatchPrimaryRequest(_message.Message):
+    __slots__ = ("group",)
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    def __init__(self, group: _Optional[str] = ...) -> None: ...
+
+class WatchPrimaryResponse(_message.Message):
+    __slots__ = ("header", "node_id", "address", "epoch", "gates")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    GATES_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.ReplyHeader
+    node_id: str
+    address: str
+    epoch: int
+    gates: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., node_id: _Optional[str] = ..., address: _Optional[str] = ..., epoch: _Optional[int] = ..., gates: _Optional[_Iterable[str]] = ...) -> None: ...
+
 class GetGroupRequest(_message.Message):
     __slots__ = ("group", "level")
     GROUP_FIELD_NUMBER: _ClassVar[int]
@@ -409,18 +429,20 @@ class WatchResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., revision: _Optional[int] = ..., group: _Optional[_Union[Group, _Mapping]] = ..., primary: _Optional[_Union[Primary, _Mapping]] = ..., transition: _Optional[_Union[Transition, _Mapping]] = ..., heartbeat: _Optional[bool] = ..., primaries: _Optional[_Iterable[_Union[Primary, _Mapping]]] = ..., deleted: _Optional[bool] = ..., gates: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ConfigureRequest(_message.Message):
-    __slots__ = ("request", "group", "policy", "desired_model", "clear_desired_model")
+    __slots__ = ("request", "group", "policy", "desired_model", "clear_desired_model", "force")
     REQUEST_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     POLICY_FIELD_NUMBER: _ClassVar[int]
     DESIRED_MODEL_FIELD_NUMBER: _ClassVar[int]
     CLEAR_DESIRED_MODEL_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
     request: _common_pb2.RequestId
     group: str
     policy: GroupPolicy
     desired_model: _common_pb2.ModelRef
     clear_desired_model: bool
-    def __init__(self, request: _Optional[_Union[_common_pb2.RequestId, _Mapping]] = ..., group: _Optional[str] = ..., policy: _Optional[_Union[GroupPolicy, _Mapping]] = ..., desired_model: _Optional[_Union[_common_pb2.ModelRef, _Mapping]] = ..., clear_desired_model: _Optional[bool] = ...) -> None: ...
+    force: bool
+    def __init__(self, request: _Optional[_Union[_common_pb2.RequestId, _Mapping]] = ..., group: _Optional[str] = ..., policy: _Optional[_Union[GroupPolicy, _Mapping]] = ..., desired_model: _Optional[_Union[_common_pb2.ModelRef, _Mapping]] = ..., clear_desired_model: _Optional[bool] = ..., force: _Optional[bool] = ...) -> None: ...
 
 class ConfigureResponse(_message.Message):
     __slots__ = ("header", "group")
