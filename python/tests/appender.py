@@ -8,7 +8,7 @@ import hastate
 
 leases = []
 with hastate.Client(timeout=60) as client:
-    instance = hastate.Instance(client, os.environ["AGENT_CONTROL"])
+    instance = hastate.Instance(client, os.environ["HASTATE_LISTEN"])
     instance.on_promote(leases.append)
     with instance:
         for line in sys.stdin:

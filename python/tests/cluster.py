@@ -64,7 +64,7 @@ class Host:
         env = os.environ | {
             "PYTHONPATH": str(ROOT / "src"),
             "HACTL_ENDPOINTS": ",".join(cluster.endpoints),
-            "AGENT_CONTROL": self.control,
+            "HASTATE_LISTEN": self.control,
         }
         with open(cluster.directory / f"{self.name}.log", "ab") as log:
             node = [str(word) for word in (BIN / "hanode", "run", *flags, *cluster.flags)]

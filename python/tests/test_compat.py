@@ -11,6 +11,7 @@ import hastate
 
 GOLDEN = pathlib.Path(__file__).with_name("released_api.txt")
 PROTOCOLS = {f"__{name}__" for name in ("init", "call", "enter", "exit", "aenter", "aexit", "iter", "aiter")}
+NOW_OPTIONAL = {"Instance.__init__": 1}  # how many parameters have gained a default
 
 
 def describe_function(name, function):
@@ -18,7 +19,10 @@ def describe_function(name, function):
     required = [p.name for p in parameters if p.default is p.empty and p.kind not in (p.VAR_POSITIONAL, p.VAR_KEYWORD)]
     inner = inspect.unwrap(function)
     kind = "async" if inspect.iscoroutinefunction(inner) or inspect.isasyncgenfunction(inner) else "def"
+    positional = [p.name for p in parameters if p.kind == p.POSITIONAL_OR_KEYWORD]
     yield f"{name} {kind} requires ({', '.join(required)})"
+    if name in NOW_OPTIONAL:
+        yield f"{name} {kind} requires ({', '.join(positional[: len(required) + NOW_OPTIONAL[name]])})"
     for position, p in enumerate(parameters):
         if p.kind in (p.VAR_POSITIONAL, p.VAR_KEYWORD):
             yield f"{name} {p.kind.description}"

@@ -164,7 +164,7 @@ def test_renewed_certificate(tmp_path):
     with Cluster(tmp_path, 1, flags=flags) as cluster, cluster.client(tls=tls) as client:
         client.sessions("old").put("a", b"1")
         tls.key.write_text("")  # a renewal that is half done
-        client._pool._checked = 0
+        client._pool.nodes._checked = 0
         client.sessions("old").put("a", b"2")
         hactl("cert", "issue", "app", "--role", "app", "--group", "new", "--dir", certs, "--force")
         wait_for(lambda: client.sessions("new").put("a", b"3"), hastate.PermissionDenied)

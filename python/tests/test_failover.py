@@ -82,7 +82,7 @@ def test_conversations_survive_kills(tmp_path, pytestconfig):
         workers = [pool.submit(count), *(pool.submit(talk, user) for user in "abc")]
         try:
             for kill in range(pytestconfig.getoption("kills")):
-                wait_for(lambda: all(request(host.http, "GET", "/chats/none") == [] for host in cluster.hosts))
+                wait_for(lambda: all(request(host.http, "GET", "/health") for host in cluster.hosts))
                 goal = turns() + 10
                 wait_for(lambda goal=goal: turns() > goal)
                 victim = cluster.host(serving(client).node_id)

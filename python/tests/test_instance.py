@@ -3,6 +3,7 @@
 
 import asyncio
 import contextlib
+import contextvars
 import queue
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -13,8 +14,8 @@ from cluster import PATIENCE, free_address, wait_for
 
 import hastate
 from hastate import _role, _service
-from hastate._errors import from_rpc
-from hastate.v1 import common_pb2
+from hastate._errors import STATUS_DETAILS, from_status
+from hastate.v1 import common_pb2, rpc_status_pb2
 from hastate.v1 import instance_pb2 as pb
 
 
@@ -34,7 +35,8 @@ class Node:
                 request.SerializeToString(), timeout
             )
         except grpc.RpcError as error:
-            raise from_rpc(error, "instance") from None
+            status = rpc_status_pb2.RpcStatus.FromString(dict(error.trailing_metadata()).get(STATUS_DETAILS, b""))
+            raise from_status(error.code().value[0], error.details(), status.details, "instance") from None
 
     def promote(self, epoch, age=0, **fields):
         self.call(
@@ -94,6 +96,8 @@ def test_epochs(node):
             with pytest.raises(hastate.Fenced) as fenced:
                 order(4)
             assert fenced.value.newest_epoch == 5
+        node.promote(5, group="notes")  # the first group that a node names is the server's
+        assert node.instance.sessions.group == "notes"
         with pytest.raises(hastate.InvalidArgument, match="group"):
             node.promote(9, group="other")
         node.promote(6)
@@ -175,8 +179,8 @@ def test_demote_waits_for_work(node):
             wait_for(lambda: node.status().state == pb.INSTANCE_STATE_DRAINING)
             node.promote(1)
             lease.check()
-            with pytest.raises(hastate.NotPrimary, match="draining"), node.instance.work():
-                pass
+            with pytest.raises(hastate.NotPrimary, match="draining"):
+                contextvars.Context().run(node.instance.work().__enter__)  # another request
         draining.result()
         node.promote(2)
         with node.instance.work() as lease:
@@ -258,3 +262,92 @@ def test_listen_address(node):
     with node.instance, pytest.raises(hastate.Error, match="in use"):
         hastate.Instance(node.client, node.instance.address).__enter__()
     wait_for(lambda: not any(thread.name == "hastate-lease" for thread in threading.enumerate()))
+
+
+def test_a_version_without_a_digest_is_known_by_its_name(make_node):
+    node, loaded = make_node(model=hastate.Model("m", "1")), []
+    node.instance.on_load(loaded.append)
+    with node.instance:
+        with pytest.raises(hastate.Error, match="requires"):
+            node.promote(1, model=common_pb2.ModelRef(name="m", version="2", digest="sha256:2"))
+        registered = common_pb2.ModelRef(name="m", version="1", digest="sha256:1")
+        node.call("Load", pb.LoadRequest(model=registered))
+        node.promote(1, model=registered)
+    assert loaded == []
+
+
+def test_starts_with_the_version_that_its_node_names(make_node, monkeypatch):
+    monkeypatch.setenv("HASTATE_MODEL", "m:v2")
+    named = hastate.Model("m", "v2")
+    plain = make_node()
+    assert plain.instance.model == named
+    with plain.instance:
+        assert plain.status().models[0].version == "v2"
+
+    loading = make_node(model=hastate.Model("m", "v1"))
+    loading.instance.on_load(loading.calls.put)
+    with loading.instance:
+        assert loading.next_call() == named
+        wait_for(lambda: loading.status().state == pb.INSTANCE_STATE_READY)
+        assert loading.instance.model == named
+
+    failing = make_node()
+    failing.instance.on_load(lambda _: 1 / 0)
+    with failing.instance:
+        wait_for(lambda: failing.status().state == pb.INSTANCE_STATE_FAILED)
+
+    with pytest.raises(hastate.InvalidArgument, match="remove Instance's model"):
+        make_node(model=hastate.Model("m", "v1")).instance.__enter__()
+
+
+def test_one_port_for_the_node_and_the_clients_is_refused(monkeypatch):
+    for name in ("HASTATE_LISTEN", "HASTATE_ADDRESS"):
+        monkeypatch.setenv(name, "127.0.0.1:7302")
+    with pytest.raises(hastate.InvalidArgument, match="preset: stateful"):
+        hastate.Instance()
+
+
+def test_while_primary_in_a_thread(node):
+    @node.instance.while_primary
+    def schedule(lease):
+        node.calls.put(("working", lease.epoch))
+        assert lease.epoch == 1, "gives up"
+        lease.wait()
+        node.calls.put(("stopped", lease.epoch))
+
+    with node.instance:
+        node.promote(1)
+        assert [node.next_call(), node.next_call()] == [("promote", 1), ("working", 1)]
+        node.demote(1)
+        assert [node.calls.get_nowait(), node.calls.get_nowait()] == [("stopped", 1), ("demote", 1)]
+
+        with contextlib.suppress(hastate.Error):  # it may have given up already
+            node.promote(2)
+        assert [node.next_call() for _ in range(3)] == [("promote", 2), ("working", 2), ("demote", 2)]
+        with pytest.raises(hastate.Fenced):
+            node.promote(2)
+
+
+def test_while_primary_waits_for_a_valid_lease_and_is_canceled_with_it(node):
+    node.instance.on_promote(lambda _: setattr(node, "now", node.now + 60))
+    started = asyncio.Event()
+
+    @node.instance.while_primary
+    async def schedule(lease):
+        lease.check()
+        started.set()
+        try:
+            await asyncio.sleep(PATIENCE)
+        finally:
+            node.calls.put("canceled")
+
+    async def run():
+        async with node.instance:
+            await asyncio.to_thread(node.promote, 1)
+            await asyncio.to_thread(node.promote, 1)
+            await started.wait()
+            node.now += 60
+            assert await asyncio.to_thread(node.next_call) == "canceled"
+
+    asyncio.run(run())
+    assert node.next_call() == ("demote", 1)

@@ -23,7 +23,7 @@ def abort(context, code, detail):
 
 
 class Proxy(grpc.GenericRpcHandler):
-    """Forwards unary calls to a node. A script for a method replaces its next call."""
+    """Forwards calls to a node. A script for a method replaces its next call, or the next message of a Pipeline."""
 
     def __init__(self, address):
         self.channel, self.scripts = grpc.insecure_channel(address), {}
@@ -35,6 +35,8 @@ class Proxy(grpc.GenericRpcHandler):
         def handle(request, context):
             def forward():
                 try:
+                    if details.method.endswith("Pipeline"):
+                        return next(self.channel.stream_stream(details.method)(iter([request]), timeout=PATIENCE))
                     return self.channel.unary_unary(details.method)(request, timeout=PATIENCE, wait_for_ready=True)
                 except grpc.RpcError as error:
                     context.set_trailing_metadata(error.trailing_metadata())
@@ -43,6 +45,12 @@ class Proxy(grpc.GenericRpcHandler):
             script = self.scripts.get(details.method.rpartition("/")[2])
             return script.pop(0)(forward, context) if script else forward()
 
+        if details.method.endswith("Pipeline"):
+            return grpc.stream_stream_rpc_method_handler(
+                lambda requests, context: (handle(r, context) for r in requests)
+            )
+        if details.method.endswith("SharedWatch"):
+            return grpc.stream_stream_rpc_method_handler(lambda *call: self.scripts["SharedWatch"].pop(0)(*call))
         if "Watch" in details.method:
             return grpc.unary_stream_rpc_method_handler(handle)
         return grpc.unary_unary_rpc_method_handler(handle)
@@ -58,7 +66,7 @@ def single_node(tmp_path_factory):
 @pytest.fixture
 def proxy(single_node):
     proxy = Proxy(single_node.endpoints[0])
-    with hastate.Client(proxy.address, timeout=PATIENCE, attempt_timeout=PATIENCE) as proxy.client:
+    with hastate.Client(proxy.address, timeout=PATIENCE, attempt_timeout=PATIENCE, discover=False) as proxy.client:
         proxy.client.sessions().put("registered", b"")
         yield proxy
     proxy.server.stop(None).wait()
@@ -76,16 +84,16 @@ def forget_client(_, context):
 
 def test_retry_is_applied_once(proxy):
     sessions = proxy.client.sessions()
-    proxy.scripts["Batch"] = [lose_response, lose_response]
+    proxy.scripts["Pipeline"] = [lose_response, lose_response]
     assert sessions.put("once", b"1", if_revision=0) == sessions.get("once").create_revision
-    assert not proxy.scripts["Batch"]
+    assert not proxy.scripts["Pipeline"]
 
 
 def test_expired_client_registers_again_unless_in_doubt(proxy):
     sessions = proxy.client.sessions()
-    proxy.scripts["Batch"] = [forget_client]
+    proxy.scripts["Pipeline"] = [forget_client]
     sessions.put("again", b"1", if_revision=0)
-    proxy.scripts["Batch"] = [lose_response, forget_client]
+    proxy.scripts["Pipeline"] = [lose_response, forget_client]
     with pytest.raises(hastate.OutcomeUnknown):
         sessions.put("doubt", b"1", if_revision=0)
     assert sessions.get("doubt").value == b"1"
@@ -93,12 +101,12 @@ def test_expired_client_registers_again_unless_in_doubt(proxy):
 
 def test_full_queue_is_retried(proxy):
     full = errors_pb2.LimitExceeded(limit="propose_queue_bytes")
-    proxy.scripts["Batch"] = [lambda _, context: abort(context, grpc.StatusCode.RESOURCE_EXHAUSTED, full)]
+    proxy.scripts["Pipeline"] = [lambda _, context: abort(context, grpc.StatusCode.RESOURCE_EXHAUSTED, full)]
     assert proxy.client.sessions().put("queued", b"")
 
 
 def test_internal_error_leaves_the_outcome_unknown(proxy):
-    proxy.scripts["Batch"] = [lambda _, context: context.abort(grpc.StatusCode.INTERNAL, "broken")]
+    proxy.scripts["Pipeline"] = [lambda _, context: context.abort(grpc.StatusCode.INTERNAL, "broken")]
     with pytest.raises(hastate.OutcomeUnknown, match="broken"):
         proxy.client.sessions().put("vague", b"")
 
@@ -116,18 +124,22 @@ def test_primary_never_goes_back(proxy):
 
 
 def test_watch_resyncs_after_compaction_and_after_a_cut_listing(proxy):
-    def listing(name, revision):
-        event = session_pb2.SessionEvent(revision=revision, session=session_pb2.Session(id=name))
-        return session_pb2.WatchSessionsResponse(events=[event]).SerializeToString()
+    def notice(request, **fields):
+        (begin,) = session_pb2.SharedWatchRequest.FromString(request).begin
+        notices = [session_pb2.SharedWatchNotice(ids=[begin.id], **fields)]
+        return session_pb2.SharedWatchResponse(notices=notices).SerializeToString()
 
-    def progress(revision):
-        return session_pb2.WatchSessionsResponse(revision=revision).SerializeToString()
+    def listing(request, name, complete_up_to):
+        yield notice(request, event=session_pb2.SessionEvent(revision=9, session=session_pb2.Session(id=name)))
+        yield notice(request, revision=complete_up_to)
 
-    proxy.scripts["WatchSessions"] = [
-        lambda _, context: abort(context, grpc.StatusCode.OUT_OF_RANGE, errors_pb2.Compacted()),
-        lambda *_: iter([listing("a", 9), progress(8)]),  # 8 is older than what was listed
-        lambda *_: iter([listing("b", 9), progress(9)]),
-    ]
+    def compacted(requests, _):
+        detail = rpc_status_pb2.RpcStatus().details.add()
+        detail.Pack(errors_pb2.Compacted())
+        yield notice(next(requests), code=grpc.StatusCode.OUT_OF_RANGE.value[0], details=[detail.SerializeToString()])
+        yield from listing(next(requests), "a", 8)  # which is older than what was listed
+
+    proxy.scripts["SharedWatch"] = [compacted, lambda requests, _: listing(next(requests), "b", 9)]
     with contextlib.closing(proxy.client.sessions().watch(after=3)) as watch:
         changes = [next(watch) for _ in range(5)]
     seen = [(change.resync, change.session and change.session.id, change.revision) for change in changes]
@@ -164,12 +176,13 @@ def test_watch_withdraws_a_primary_that_is_not_confirmed(proxy, monkeypatch, los
 
 
 def test_leaves_a_node_that_hangs(cluster):
-    with cluster.client(attempt_timeout=0.3) as watcher, cluster.client(attempt_timeout=0.3) as writer:
+    options = {"attempt_timeout": 0.3, "discover": False}  # so that the watch stays at the first node
+    with cluster.client(**options) as watcher, cluster.client(**options) as writer:
         sessions = writer.sessions("hang")
         first = sessions.put("a", b"1")
         watch = watcher.sessions("hang").watch()
         next(change for change in watch if change.revision >= first)  # the watched node may be behind
-        watched = watcher._pool._current().address
+        watched = watcher._pool.nodes.order[0].address
         with next(host for host in cluster.hosts if host.address == watched).paused():
             revision = sessions.put("b", b"2", if_revision=0)
             change = next(change for change in watch if change.session or change.resync)
@@ -233,3 +246,20 @@ def test_mutual_tls_through_a_context(tmp_path, config_file):
         config_file.unlink()
         with cluster.client(timeout=0.3) as plain, pytest.raises(hastate.Unavailable, match="use TLS"):
             plain.sessions("llm").put("a", b"2")
+
+
+def test_learns_of_the_other_members(tmp_path):
+    with Cluster(tmp_path) as cluster, hastate.Client(cluster.endpoints[0], timeout=PATIENCE) as client:
+        sessions = client.sessions()
+        sessions.put("a", b"1")
+        cluster.hosts[0].kill()
+        assert sessions.get("a").value == b"1"
+        assert sessions.put("b", b"2")
+
+
+def test_learns_no_address_that_it_may_not_use_in_plaintext():
+    with hastate.Client("127.0.0.1:1") as client:
+        client._pool.nodes.learn(["192.0.2.1:7001", "unix:/run/other", "no port", "127.0.0.2:7001"])
+        assert [node.address for node in client._pool.nodes.order] == ["127.0.0.1:1", "127.0.0.2:7001"]
+        client._pool.nodes.learn(["127.0.0.3:7001"])
+        assert [node.address for node in client._pool.nodes.order] == ["127.0.0.1:1", "127.0.0.3:7001"]

@@ -2,8 +2,9 @@
 """Find a group's primary, keep sessions that survive failovers, and make a Python server a hastate instance."""
 
 from ._agent_session import AgentSession
+from ._asgi import PrimaryMiddleware
 from ._batch import Batch, Result
-from ._client import AsyncClient, AsyncSessions, Client, Sessions
+from ._client import AsyncClient, AsyncSessions, Client, ServerSessions, Sessions
 from ._conversation import AsyncConversation, Conversation
 from ._errors import (
     Closed,
@@ -53,7 +54,9 @@ __all__ = [
     "OutcomeUnknown",
     "PermissionDenied",
     "Primary",
+    "PrimaryMiddleware",
     "Result",
+    "ServerSessions",
     "Session",
     "Sessions",
     "Unavailable",

@@ -3,16 +3,18 @@
 
 from __future__ import annotations
 
+import os
 import threading
+import weakref
 from collections.abc import Sequence
 
 from ._arguments import Duration, deadline_in, seconds
 from ._errors import NoPrimary, Unavailable
 from ._pool import Pool
-from ._primary_watch import PrimaryWatch
+from ._primary_watch import watch_primary
 from ._sessions import SessionOperations
-from ._steps import Steps, Stream, async_iterable, awaitable, blocking, iterable
-from ._target import TLS, resolve
+from ._steps import Steps, Stream, async_iterable, awaitable, blocking, either, iterable
+from ._target import TLS, own_node, resolve
 from ._types import Primary, to_primary
 from ._writer import Writer
 from .v1 import group_pb2 as pb
@@ -51,6 +53,34 @@ class AsyncSessions(SessionOperations):
     watch = async_iterable(SessionOperations._watch)
 
 
+class ServerSessions(SessionOperations):
+    """The sessions of an Instance that was given no client. They are AsyncSessions in asyncio code, else Sessions."""
+
+    get = either(Sessions.get, AsyncSessions.get)
+    put = either(Sessions.put, AsyncSessions.put)
+    append = either(Sessions.append, AsyncSessions.append)
+    touch = either(Sessions.touch, AsyncSessions.touch)
+    delete = either(Sessions.delete, AsyncSessions.delete)
+    delete_prefix = either(Sessions.delete_prefix, AsyncSessions.delete_prefix)
+    commit = either(Sessions.commit, AsyncSessions.commit)
+    count = either(Sessions.count, AsyncSessions.count)
+    list = either(Sessions.list, AsyncSessions.list)
+    watch = either(Sessions.watch, AsyncSessions.watch)
+
+
+_writers: weakref.WeakSet[Writer] = weakref.WeakSet()
+
+
+def _forget_parent() -> None:
+    for writer in _writers:
+        writer._pool.forget_parent()
+        writer.reset()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_forget_parent)
+
+
 class _ClientOperations:
     def __init__(
         self,
@@ -62,18 +92,23 @@ class _ClientOperations:
         timeout: Duration = 10.0,
         attempt_timeout: Duration = 1.0,
         name: str = "python",
+        discover: bool = True,
     ) -> None:
         """Creates a client without connecting.
 
         Like hactl, it uses `endpoints`, or else `context`, HACTL_ENDPOINTS, hactl's current context or 127.0.0.1:7001.
+        In a server that a node has started, that node replaces the last two, unless HACTL_CONFIG is set.
+        With `discover`, it also learns the addresses of the cluster's voters.
         Plaintext to another host needs `allow_plaintext`. A call is retried across the nodes for `timeout` seconds,
         and leaves a node that has not responded after `attempt_timeout`. Operators see `name` as the writer's name.
         """
         self._timeout = seconds("timeout", timeout)
         target = resolve(endpoints, context, tls, allow_plaintext)
         self.endpoints = target.endpoints
-        self._pool = Pool(target, seconds("attempt_timeout", attempt_timeout))
+        self._pool = Pool(target, seconds("attempt_timeout", attempt_timeout), discover)
         self._writer = Writer(self._pool, name)
+        _writers.add(self._writer)
+        weakref.finalize(self._writer, self._pool.close)  # once no client or sessions are left
         self._lock = threading.Lock()
         self._newest: dict[str, tuple[int, int]] = {}
 
@@ -109,7 +144,7 @@ class _ClientOperations:
         A primary that no node confirms for three leases is yielded as `unconfirmed`. So a watch can lag behind a
         failover. A program that must be the only primary uses Instance.
         """
-        yield from PrimaryWatch(self._pool, group or DEFAULT_GROUP, self._is_current).run()
+        yield from watch_primary(self._pool, group or DEFAULT_GROUP, self._is_current)
 
     def _close(self) -> Steps[None]:
         """Ends all calls and watches. Writes in flight raise OutcomeUnknown, and everything else Closed."""
@@ -120,7 +155,7 @@ class _ClientOperations:
 
 
 class Client(_ClientOperations):
-    """A blocking client of one cluster. Threads can share it. A process that has used it must not fork."""
+    """A blocking client of one cluster. Threads can share it. A forked process opens its own connections."""
 
     primary = blocking(_ClientOperations._primary)
     watch_primary = iterable(_ClientOperations._watch_primary)
@@ -153,3 +188,18 @@ class AsyncClient(_ClientOperations):
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
+
+
+class ServerClient(_ClientOperations):
+    """The client of an Instance that was given none. It prefers the node that has started the server."""
+
+    close = blocking(_ClientOperations._close)
+
+    def __init__(self) -> None:
+        if node := own_node():
+            super().__init__(node.endpoints, tls=node.tls, allow_plaintext=node.plaintext)
+        else:
+            super().__init__()
+
+    def sessions(self, group: str = DEFAULT_GROUP, *, epoch: int = 0) -> ServerSessions:
+        return ServerSessions(self._pool, self._writer, self._timeout, group, epoch)

@@ -17,7 +17,8 @@ from typing import TypeVar
 from ._arguments import ID, Duration, deadline_in, required, to_id, ttl_ms
 from ._errors import Conflict, Error, InvalidArgument, LimitExceeded, NotFound
 from ._sessions import SessionOperations
-from ._steps import Backoff, Signal, Steps, Wait, awaitable, blocking
+from ._signal import Signal
+from ._steps import Backoff, Steps, Wait, awaitable, blocking
 from .v1 import session_pb2 as pb
 
 T = TypeVar("T")

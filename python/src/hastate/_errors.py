@@ -3,10 +3,11 @@
 
 from __future__ import annotations
 
-import grpc
+from collections.abc import Iterable
+
 from google.protobuf import any_pb2
 
-from .v1 import errors_pb2, rpc_status_pb2
+from .v1 import errors_pb2, session_pb2
 
 STATUS_DETAILS = "grpc-status-details-bin"
 _VALUE_LIMITS = ("bytes of the session value", "bytes of value", "bytes of data")
@@ -115,29 +116,32 @@ _BY_DETAIL: dict[str, type[Error]] = {
     "hastate.v1.OtherCluster": OtherCluster,
     "hastate.v1.OutcomeUnknown": Interrupted,
 }
-_BY_CODE: dict[grpc.StatusCode, type[Error]] = {
-    grpc.StatusCode.CANCELLED: Interrupted,
-    grpc.StatusCode.DEADLINE_EXCEEDED: TimedOut,
-    grpc.StatusCode.INVALID_ARGUMENT: InvalidArgument,
-    grpc.StatusCode.NOT_FOUND: NotFound,
-    grpc.StatusCode.PERMISSION_DENIED: Refused,
-    grpc.StatusCode.RESOURCE_EXHAUSTED: LimitExceeded,
-    grpc.StatusCode.UNAUTHENTICATED: Refused,
-    grpc.StatusCode.UNAVAILABLE: Interrupted,
-    grpc.StatusCode.UNIMPLEMENTED: Refused,
+_BY_CODE: dict[int, type[Error]] = {
+    1: Interrupted,  # CANCELLED
+    3: InvalidArgument,
+    4: TimedOut,  # DEADLINE_EXCEEDED
+    5: NotFound,
+    7: Refused,  # PERMISSION_DENIED
+    8: LimitExceeded,  # RESOURCE_EXHAUSTED
+    12: Refused,  # UNIMPLEMENTED
+    14: Interrupted,  # UNAVAILABLE
+    16: Refused,  # UNAUTHENTICATED
 }
 
 
-def from_rpc(error: grpc.RpcError, address: str) -> Error:
-    """Returns the exception for a failed call, chosen by detail and code and never by text."""
-    message = error.details() or error.code().name
-    for key, value in error.trailing_metadata() or ():
-        if key == STATUS_DETAILS:
-            for detail in rpc_status_pb2.RpcStatus.FromString(value).details:
-                if typed := _from_detail(detail, message):
-                    return typed
-    kind = _BY_CODE.get(error.code(), Error)
+def from_status(code: int, message: str, details: Iterable[any_pb2.Any], address: str) -> Error:
+    """Returns the exception for a gRPC status, chosen by detail and code and never by text."""
+    message = message or f"gRPC status {code}"
+    for detail in details:
+        if typed := _from_detail(detail, message):
+            return typed
+    kind = _BY_CODE.get(code, Error)
     return kind(f"{address}: {message}" if issubclass(kind, Unavailable) else message)
+
+
+def from_item(item: session_pb2.PipelineResult | session_pb2.SharedWatchNotice, address: str) -> Error:
+    """Returns the exception for one failed item of a stream."""
+    return from_status(item.code, item.message, map(any_pb2.Any.FromString, item.details), address)
 
 
 def _from_detail(detail: any_pb2.Any, message: str) -> Error | None:

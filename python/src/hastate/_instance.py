@@ -5,27 +5,29 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import os
 import sys
 import threading
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import ExitStack, suppress
-from typing import Any, Generic, Protocol, TypeVar
+from contextlib import suppress
+from typing import Any, Generic, Protocol, TypeVar, overload
 
 from ._arguments import Duration, seconds
-from ._client import DEFAULT_GROUP
+from ._client import DEFAULT_GROUP, ServerClient, ServerSessions
 from ._errors import Error, InvalidArgument, NotPrimary
+from ._loops import call_soon
 from ._role import Lease, Role, S, boot_time
 from ._service import Service
-from ._sessions import SessionOperations
-from ._steps import call_soon
+from ._sessions import LEASED, SessionOperations
 from ._target import is_local
-from ._types import Model
+from ._types import Model, same_model
 from .v1 import instance_pb2 as pb
 
 S_co = TypeVar("S_co", bound=SessionOperations, covariant=True)
 T = TypeVar("T")
 STOP_TIMEOUT = 5.0
+DEFAULT_LISTEN = "127.0.0.1:9101"
 
 
 class _AnyClient(Protocol[S_co]):
@@ -35,39 +37,103 @@ class _AnyClient(Protocol[S_co]):
 class Instance(Generic[S]):
     """Serves InstanceService for the hanode beside this process, from its own threads.
 
-    Run it with `with` or `async with`. Callbacks run one at a time: plain functions in a thread, and coroutine
-    functions on the event loop that entered `async with`.
+    Run it with PrimaryMiddleware, `with` or `async with`. Callbacks run one at a time: plain functions in a thread,
+    and coroutine functions on the event loop that entered `async with`.
     """
 
+    @overload
+    def __init__(
+        self: Instance[ServerSessions],
+        client: None = None,
+        listen: str | None = None,
+        *,
+        group: str | None = None,
+        model: Model | None = None,
+        ready: bool = True,
+        stall_timeout: Duration | None = None,
+        allow_plaintext: bool = False,
+    ) -> None: ...
+
+    @overload
     def __init__(
         self,
         client: _AnyClient[S],
-        listen: str = "127.0.0.1:9101",
+        listen: str | None = None,
         *,
-        group: str = DEFAULT_GROUP,
+        group: str | None = None,
+        model: Model | None = None,
+        ready: bool = True,
+        stall_timeout: Duration | None = None,
+        allow_plaintext: bool = False,
+    ) -> None: ...
+
+    def __init__(
+        self,
+        client: _AnyClient[Any] | None = None,
+        listen: str | None = None,
+        *,
+        group: str | None = None,
         model: Model | None = None,
         ready: bool = True,
         stall_timeout: Duration | None = None,
         allow_plaintext: bool = False,
     ) -> None:
-        """`listen` is hanode's --instance-target. It is unauthenticated, so off loopback it needs `allow_plaintext`.
+        """A server that its node starts needs no arguments: the node supplies the client, address, group and model.
 
+        `listen` is hanode's --instance-target. It is unauthenticated, so off loopback it needs `allow_plaintext`.
         With `ready=False`, the server is reported as loading until set_ready(). With `stall_timeout`, it is reported
         as failed while its work shows no progress, or its event loop is blocked, for that many seconds.
         """
         boot_time()
-        if not is_local(listen) and not allow_plaintext:
-            raise InvalidArgument(f"anyone who reaches {listen} could promote this server: listen on loopback")
-        self.address, self.group = listen, group or DEFAULT_GROUP
+        self.address = listen or _listen_address()
+        if not is_local(self.address) and not allow_plaintext:
+            raise InvalidArgument(f"anyone who reaches {self.address} could promote this server: listen on loopback")
+        group = group or os.environ.get("HASTATE_GROUP")
+        self.group = group or DEFAULT_GROUP
+        self._knows_group = bool(group)
         self._stall_timeout = None if stall_timeout is None else seconds("stall_timeout", stall_timeout)
         self._callbacks: dict[str, Callable[[Any], object]] = {}
-        self._role = Role(lambda epoch: client.sessions(self.group, epoch=epoch), self._notify)
-        self._role.model = model
         self._loop: asyncio.AbstractEventLoop | None = None
         self._pinged_at: float | None = None
         self._server: Any = None
+
+        source: _AnyClient[Any] = client or ServerClient()
+        self._own_client = source if isinstance(source, ServerClient) else None
+        self._role: Role[S] = Role(lambda epoch: source.sessions(self.group, epoch=epoch), self._notify)
+        self._role.model = model
         if not ready:
             self._role.set_state(pb.INSTANCE_STATE_LOADING, "starting")
+        self.sessions: S = source.sessions(self.group)
+        """The group's sessions. Any server can read them. A write needs a lease, and carries its epoch."""
+        self.sessions._current_lease = self._role.leased_sessions
+
+    @property
+    def model(self) -> Model | None:
+        """The version that the server has, or that its node has started it with."""
+        return self._role.model or (None if self._server else _started_with())
+
+    @property
+    def lease(self) -> Lease[S]:
+        """The lease that the calling code works under, or else the current one. Raises NotPrimary if it has ended."""
+        lease, leased = self._role.lease, LEASED.get()
+        if not lease or (leased and leased is not lease.sessions):
+            raise NotPrimary("this server is not the primary")
+        return lease
+
+    def _group_for(self, named: str) -> str:
+        if named and not self._knows_group:
+            self.group = self.sessions.group = named
+            self._knows_group = True
+        return self.group
+
+    def while_primary(self, callback: Callable[[Lease[S]], T]) -> Callable[[Lease[S]], T]:
+        """Registers the primary's background work, which starts after on_promote. Raising gives up the role.
+
+        When the lease ends, a coroutine is canceled, and a plain function must return: see Lease.wait.
+        """
+        self._register("while_primary", callback)
+        self._role.has_background = True
+        return callback
 
     def on_promote(self, callback: Callable[[Lease[S]], T]) -> Callable[[Lease[S]], T]:
         """Registers what runs before the server takes work as the primary. Raising refuses the promotion."""
@@ -118,7 +184,8 @@ class Instance(Generic[S]):
         if inspect.isawaitable(result):
             if not self._loop:
                 raise Error(f"{name} is asynchronous: start the instance with `async with`")
-            asyncio.run_coroutine_threadsafe(_await(result), self._loop).result()
+            lease = argument if name == "while_primary" and isinstance(argument, Lease) else None
+            asyncio.run_coroutine_threadsafe(_await(result, lease), self._loop).result()
 
     def _stalled(self) -> str:
         if self._stall_timeout is None:
@@ -133,6 +200,19 @@ class Instance(Generic[S]):
             call_soon(self._loop, lambda: setattr(self, "_pinged_at", None))
         return ""
 
+    def _first_model(self) -> Model | None:
+        """Takes the version that the node names, and returns it if on_load has to load it."""
+        has, named = self._role.model, _started_with()
+        if not named or same_model(has, named):
+            return None
+        if "on_load" in self._callbacks:
+            self._role.set_state(pb.INSTANCE_STATE_LOADING, "starting")
+            return named
+        if has:
+            raise InvalidArgument(f"the node has started this server with {named}, not {has}: remove Instance's model")
+        self._role.model = named
+        return None
+
     def __enter__(self) -> Instance[S]:
         if self._server:
             raise Error("an Instance can be started only once")
@@ -140,7 +220,11 @@ class Instance(Generic[S]):
             if inspect.iscoroutinefunction(callback) and not self._loop:
                 raise Error(f"{name} is asynchronous: start the instance with `async with`")
         load = (lambda model: self._notify("on_load", model)) if "on_load" in self._callbacks else None
-        self._server, port = Service(self._role, self.group, self._stalled, load).serve(self.address)
+        service = Service(self._role, self._group_for, self._stalled, load)
+        first = self._first_model()
+        self._server, port = service.serve(self.address)
+        if first:
+            threading.Thread(target=_load_first, args=(service, first), name="hastate-load", daemon=True).start()
         if self.address.endswith(":0"):
             self.address = self.address[:-1] + str(port)
         threading.Thread(target=self._role.expire_leases, name="hastate-lease", daemon=True).start()
@@ -149,6 +233,8 @@ class Instance(Generic[S]):
     def __exit__(self, *_: object) -> None:
         self._role.close(STOP_TIMEOUT)
         self._server.stop(None).wait()
+        if self._own_client:
+            self._own_client.close()
 
     async def __aenter__(self) -> Instance[S]:
         self._loop = asyncio.get_running_loop()
@@ -158,8 +244,64 @@ class Instance(Generic[S]):
         await asyncio.to_thread(self.__exit__)
 
 
-async def _await(result: Awaitable[object]) -> None:
-    await result
+def _listen_address() -> str:
+    listen = os.environ.get("HASTATE_LISTEN")
+    if listen and listen == os.environ.get("HASTATE_ADDRESS"):
+        raise InvalidArgument(
+            f"the node and the clients both use {listen}: write 'preset: stateful' in fleet.yaml, "
+            "or give --instance-target a port of its own"
+        )
+    return listen or DEFAULT_LISTEN
+
+
+def _started_with() -> Model | None:
+    name, _, version = os.environ.get("HASTATE_MODEL", "").partition(":")
+    return Model(name, version) if name else None
+
+
+def _load_first(service: Service, model: Model) -> None:
+    with suppress(Error):  # the status reports it
+        service.replace_model(model, -1, pb.INSTANCE_STATE_FAILED)
+
+
+async def _await(result: Awaitable[object], lease: Lease[Any] | None) -> None:
+    """Awaits a callback. The end of `lease` interrupts it."""
+    if not lease:
+        await result
+        return
+    async with _Interruption(lease):
+        await result
+
+
+class _Interruption:
+    """Cancels a block when a lease ends, and raises NotPrimary in place of that."""
+
+    def __init__(self, lease: Lease[Any]) -> None:
+        self._lease = lease
+        self._task: asyncio.Task[Any] | None = None
+        self._interrupted = False
+
+    async def __aenter__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._task = asyncio.current_task()
+        self._lease._ended.add(self._on_end)
+
+    def _on_end(self) -> None:
+        call_soon(self._loop, self._interrupt)
+
+    def _interrupt(self) -> None:
+        if self._task and not self._interrupted:
+            self._interrupted = self._task.cancel()
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        task, self._task = self._task, None
+        self._lease._ended.remove(self._on_end)
+        if not (task and self._interrupted):
+            return
+        if sys.version_info >= (3, 11) and task.uncancel():
+            return  # someone else has canceled the task too
+        if kind is asyncio.CancelledError:
+            raise NotPrimary(f"epoch {self._lease.epoch}: {self._lease._cause}") from None
 
 
 class Work(Generic[S]):
@@ -171,34 +313,23 @@ class Work(Generic[S]):
 
     def __init__(self, role: Role[S]) -> None:
         self._role = role
-        self._cleanup = ExitStack()
-        self._task: asyncio.Task[Any] | None = None
-        self._interrupted = False
 
     def __enter__(self) -> Lease[S]:
-        self._lease = self._role.enter()
-        self._cleanup.callback(self._role.leave)
-        return self._lease
-
-    def __exit__(self, *_: object) -> None:
-        self._cleanup.close()
-
-    async def __aenter__(self) -> Lease[S]:
-        lease, loop = self.__enter__(), asyncio.get_running_loop()
-        self._task = asyncio.current_task()
-        self._cleanup.enter_context(lease._ended.calling(lambda: call_soon(loop, self._interrupt)))
+        lease = self._role.enter()
+        self._outer = LEASED.get()
+        LEASED.set(lease.sessions)
         return lease
 
-    def _interrupt(self) -> None:
-        if self._task and not self._interrupted:
-            self._interrupted = self._task.cancel()
+    def __exit__(self, *_: object) -> None:
+        LEASED.set(self._outer)  # a framework may leave in another context than it has entered, where reset fails
+        self._role.leave()
+
+    async def __aenter__(self) -> Lease[S]:
+        lease = self.__enter__()
+        self._interruption = _Interruption(lease)
+        await self._interruption.__aenter__()
+        return lease
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        task, self._task = self._task, None
         self.__exit__()
-        if not (task and self._interrupted):
-            return
-        if sys.version_info >= (3, 11) and task.uncancel():
-            return  # someone else has canceled the task too
-        if kind is asyncio.CancelledError:
-            raise NotPrimary(f"epoch {self._lease.epoch}: {self._lease._cause}") from None
+        await self._interruption.__aexit__(kind)

@@ -14,8 +14,8 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Generic, TypeVar
 
 from ._errors import Error, Fenced, InvalidArgument, NotPrimary
-from ._sessions import SessionOperations
-from ._steps import Signal
+from ._sessions import LEASED, SessionOperations
+from ._signal import Signal
 from ._types import Model
 from .v1 import instance_pb2 as pb
 
@@ -46,6 +46,7 @@ class Lease(Generic[S]):
         self._serving = self._draining = False
         self._cause = "the lease has expired"
         self._ended = Signal()
+        self._background: threading.Thread | None = None  # runs while_primary
 
     @property
     def ended(self) -> bool:
@@ -56,6 +57,16 @@ class Lease(Generic[S]):
         """Raises NotPrimary unless the lease is valid now. Call it before each action that others can see."""
         if self.ended or boot_time() >= self._valid_until:
             raise NotPrimary(f"epoch {self.epoch}: {self._cause}")
+
+    def wait(self, timeout: float | None = None) -> bool:
+        """Blocks until this period has ended or `timeout` seconds have passed, and returns `ended`."""
+        over = threading.Event()
+        with self._ended.calling(over.set):
+            return over.wait(timeout)
+
+    def resign(self, cause: str = "this server has resigned") -> None:
+        """Ends this period at once. The cluster chooses a primary again, which may be this server."""
+        self._role.resign(self, cause)
 
     def progress(self, steps: int = 1) -> None:
         """Reports units of work, such as decode steps, which tell a busy engine from a hung one."""
@@ -72,6 +83,7 @@ class Role(Generic[S]):
         self.model: Model | None = None
         self.lease: Lease[S] | None = None
         self.closed = False
+        self.has_background = False  # while_primary is registered
         self.newest = 0
         self.in_flight = self.queued = self.steps = 0
         self.progressed_at = time.monotonic()
@@ -105,13 +117,19 @@ class Role(Generic[S]):
             lease = self.lease
             if not lease or not lease._serving:
                 raise NotPrimary("this server is not the primary")
-            if lease._draining:
+            is_nested = self.in_flight and LEASED.get() is lease.sessions
+            if lease._draining and not is_nested:
                 raise NotPrimary("this server is draining")
             lease.check()
             if not self.in_flight:
                 self.progressed_at = time.monotonic()
             self.in_flight += 1
             return lease
+
+    def leased_sessions(self) -> S:
+        if not (lease := self.lease):
+            raise NotPrimary("this server is not the primary")
+        return lease.sessions
 
     def leave(self) -> None:
         with self.changed:
@@ -137,6 +155,7 @@ class Role(Generic[S]):
             lease._valid_until = max(lease._valid_until, valid_until)
             if lease._serving:
                 lease._ends_at = lease._valid_until
+                self._start_background(lease)
             if not self.changed.wait_for(lambda: lease._serving or lease.ended, timeout):
                 raise Error("on_promote has not returned yet")
             if lease.ended:
@@ -166,18 +185,41 @@ class Role(Generic[S]):
             # slow. That delays only on_demote: check() fails as soon as the lease has expired.
             now = boot_time()
             lease._serving, lease._ends_at = True, min(now + length, lease._valid_until + now - began)
+            self._start_background(lease)
             self.touch()
 
+    def _start_background(self, lease: Lease[S]) -> None:
+        if self.has_background and not lease._background and boot_time() < lease._valid_until:
+            lease._background = threading.Thread(
+                target=self._run_background, args=(lease,), name="hastate-primary", daemon=True
+            )
+            lease._background.start()
+
+    def _run_background(self, lease: Lease[S]) -> None:
+        if error := self._call("while_primary", lease):
+            self.resign(lease, error)
+
+    def resign(self, lease: Lease[S], cause: str) -> None:
+        with self.changed:
+            if self.lease is lease:
+                self._newest_is_over = True
+                self.end(cause)
+
     def _run_demotion(self, lease: Lease[S]) -> None:
+        if lease._background:
+            lease._background.join()
         error = self._call("on_demote", lease)
         with self.changed:
             self.demote_error = error
             self.touch()
 
     def _call(self, name: str, lease: Lease[S]) -> str:
+        LEASED.set(lease.sessions)
         try:
             self._notify(name, lease)
         except BaseException as error:  # nothing else would see it in this thread
+            if name == "while_primary" and isinstance(error, NotPrimary):
+                return str(error)
             log.exception("%s failed for epoch %d", name, lease.epoch)
             return f"{name} failed: {error!r}"
         return ""

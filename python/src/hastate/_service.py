@@ -12,8 +12,8 @@ from typing import Any
 import grpc
 
 from ._errors import STATUS_DETAILS, Error, Fenced, InvalidArgument
-from ._role import Role, boot_time
-from ._types import Model, to_model
+from ._role import Role, boot_time, log
+from ._types import Model, same_model, to_model
 from .v1 import common_pb2, errors_pb2, rpc_status_pb2
 from .v1 import instance_pb2 as pb
 
@@ -34,7 +34,7 @@ def _time_left(context: grpc.ServicerContext) -> float:
 @dataclasses.dataclass
 class Service:
     role: Role[Any]
-    group: str
+    group_for: Callable[[str], str]  # returns the server's group, given the one that a call names
     stalled: Callable[[], str]  # returns why the server hangs, if it does
     load: Callable[[Model], None] | None
     _loading: threading.Lock = dataclasses.field(default_factory=threading.Lock)
@@ -72,7 +72,7 @@ class Service:
                 code = grpc.StatusCode.FAILED_PRECONDITION
                 if isinstance(error, Fenced):
                     status = rpc_status_pb2.RpcStatus(code=code.value[0], message=str(error))
-                    fenced = errors_pb2.Fenced(group=self.group, epoch=error.epoch, newest_epoch=error.newest_epoch)
+                    fenced = errors_pb2.Fenced(group=request.group, epoch=error.epoch, newest_epoch=error.newest_epoch)
                     status.details.add().Pack(fenced)
                     context.set_trailing_metadata([(STATUS_DETAILS, status.SerializeToString())])
                 context.abort(code, str(error)[:1000])
@@ -124,8 +124,8 @@ class Service:
     def _check(self, group: str, epoch: int) -> None:
         if not epoch:
             raise InvalidArgument("the epoch is missing")
-        if group not in ("", self.group):
-            raise InvalidArgument(f"this server belongs to group {self.group!r}, not {group!r}: set Instance's group")
+        if group not in ("", own := self.group_for(group)):
+            raise InvalidArgument(f"this server belongs to group {own!r}, not {group!r}: remove Instance's group")
 
     def _promote(self, request: pb.PromoteRequest, context: grpc.ServicerContext) -> pb.PromoteResponse:
         received = boot_time()
@@ -135,9 +135,9 @@ class Service:
         start = request.clock_us / 1e6 or received
         if start > received:
             raise Error("clock_us is ahead of this server's clock")
-        model, wanted = self.role.model, request.model.digest
-        if model and wanted and model.digest != wanted:
-            raise Error(f"this server has the model {model.digest!r}, but the group requires {wanted!r}")
+        model, wanted = self.role.model, to_model(request.model)
+        if model and wanted and wanted.digest and not same_model(model, wanted):
+            raise Error(f"this server has {model}, but the group requires {wanted.digest!r}")
         self.role.promote(request.epoch, start, request.lease_ms / 1000, _time_left(context))
         return pb.PromoteResponse(state=self._status().state, model=self._model(), clock_us=_clock_us())
 
@@ -148,21 +148,25 @@ class Service:
         return pb.DemoteResponse(state=self._status().state)
 
     def _load(self, request: pb.LoadRequest, context: grpc.ServicerContext) -> pb.LoadResponse:
-        model, role = to_model(request.model), self.role
-        if not self.load or not model:
+        if not self.load or not (model := to_model(request.model)):
             raise InvalidArgument("loading needs a model and an on_load callback")
-        if not self._loading.acquire(timeout=_time_left(context)):
+        self.replace_model(model, _time_left(context), pb.INSTANCE_STATE_LIVE)
+        return pb.LoadResponse(state=self._status().state)
+
+    def replace_model(self, model: Model, timeout: float, after_failure: pb.InstanceState) -> None:
+        role = self.role
+        if not self._loading.acquire(timeout=timeout):
             raise Error("another model is still being loaded")
         try:
-            if model != role.model:
+            if self.load and not same_model(role.model, model):
                 role.set_state(pb.INSTANCE_STATE_LOADING, f"loading {model.name} {model.version}")
                 role.model = None  # a failed load may have replaced part of the old one
                 self.load(model)
                 role.model = model
                 role.set_state(pb.INSTANCE_STATE_READY)
         except Exception as error:
-            role.set_state(pb.INSTANCE_STATE_LIVE, f"on_load failed: {error!r}")
+            log.exception("on_load failed for %s:%s", model.name, model.version)
+            role.set_state(after_failure, f"on_load failed: {error!r}")
             raise Error(role.reason) from error
         finally:
             self._loading.release()
-        return pb.LoadResponse(state=self._status().state)

@@ -3,20 +3,23 @@
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextvars import ContextVar
 
 from ._arguments import ID, Duration, deadline_in, required, to_id
 from ._batch import Batch, Result
-from ._errors import Compacted, Fenced, NotFound
+from ._errors import Fenced, NotFound
 from ._pool import Pool
-from ._steps import Backoff, Steps, Stream, Wait
+from ._session_watch import watch_sessions
+from ._steps import Steps, Stream
 from ._types import Change, Session, Usage, to_session
 from ._writer import Writer
 from .v1 import common_pb2
 from .v1 import session_pb2 as pb
 
 PAGE_SIZE = 1000
+# The sessions of the lease that the running code works under. Tasks inherit it.
+LEASED: ContextVar[SessionOperations | None] = ContextVar("hastate.leased", default=None)
 
 
 def _level(local: bool) -> common_pb2.ReadLevel:
@@ -27,23 +30,26 @@ class SessionOperations:
     def __init__(self, pool: Pool, writer: Writer, timeout: float, group: str, epoch: int) -> None:
         self._pool, self._writer, self._timeout = pool, writer, timeout
         self.group, self.epoch = group, required("epoch", epoch, int)
-        self._on_fenced: Callable[[Fenced], None] | None = None
+        self._on_fenced: Callable[[Fenced], None] = lambda _: None
+        self._current_lease: Callable[[], SessionOperations] | None = None  # set for Instance.sessions
+
+    def _fence(self) -> SessionOperations:
+        """Returns the sessions whose epoch a write carries. In a server's work, those are its lease's."""
+        leased = LEASED.get()
+        if leased and not self.epoch and leased._pool is self._pool and leased.group == self.group:
+            return leased
+        return self._current_lease() if self._current_lease else self
 
     def _apply(self, ops: Sequence[pb.SessionOp], deadline: float) -> Steps[Sequence[pb.SessionOpResult]]:
-        request = pb.BatchRequest(ops=ops)
-        for op in request.ops:
+        fence = self._fence()
+        request = pb.PipelineRequest()
+        for op in request.items.add(ops=ops).ops:
             target = op.put.session if op.HasField("put") else op.ListFields()[0][1]
-            target.group, target.epoch = self.group, self.epoch
-        with self._reporting_fenced():
-            return (yield from self._writer.write(request, deadline))
-
-    @contextlib.contextmanager
-    def _reporting_fenced(self) -> Iterator[None]:
+            target.group, target.epoch = self.group, fence.epoch
         try:
-            yield
+            return (yield from self._writer.write(request, deadline))
         except Fenced as error:
-            if self._on_fenced:
-                self._on_fenced(error)
+            fence._on_fenced(error)
             raise
 
     def _commit(self, batch: Batch, *, timeout: Duration | None = None) -> Steps[list[Result]]:
@@ -119,14 +125,18 @@ class SessionOperations:
         It is not atomic: after an error some may be gone, and it can be repeated. The timeout applies to each part,
         and the number lacks a part whose response was lost.
         """
-        request = pb.DeletePrefixRequest(group=self.group, prefix=prefix, epoch=self.epoch, paged=True)
+        fence = self._fence()
+        request = pb.DeletePrefixRequest(group=self.group, prefix=prefix, epoch=fence.epoch, paged=True)
         deleted = 0
         while True:
             deadline = deadline_in(timeout, self._timeout)
-            with self._reporting_fenced():
+            try:
                 part = yield from self._pool.call(
                     "SessionService/DeletePrefix", request, pb.DeletePrefixResponse, deadline
                 )
+            except Fenced as error:
+                fence._on_fenced(error)
+                raise
             deleted += part.deleted
             if not part.next_page_token:
                 return deleted
@@ -154,14 +164,13 @@ class SessionOperations:
         return to_session(session)
 
     def _fetch(self, id: str, deadline: float, local: bool = False, offset: int = 0) -> Steps[pb.Session | None]:
-        request = pb.GetRequest(group=self.group, id=id, level=_level(local), offset=offset)
+        request = pb.PipelineRequest()
+        request.items.add(get=pb.GetRequest(group=self.group, id=id, level=_level(local), offset=offset))
         try:
-            reply = yield from self._pool.call(
-                "SessionService/Get", request, pb.GetResponse, deadline, needs_leader=not local
-            )
+            result = yield from self._pool.pipe(request, deadline, needs_leader=not local)
         except NotFound:
             return None
-        return reply.session
+        return result.get.session
 
     def _list(
         self,
@@ -224,60 +233,4 @@ class SessionOperations:
         `keys_only` leaves out the values. With `appends`, a change that is `appended` has only the new bytes.
         """
         request = pb.WatchSessionsRequest(group=self.group, prefix=prefix, keys_only=keys_only, appends=appends)
-        cursor = _Cursor(request, after)
-        while True:
-            try:
-                yield from self._pool.follow(
-                    "SessionService/WatchSessions", pb.WatchSessionsResponse, cursor.start, cursor.handle
-                )
-            except Compacted:
-                cursor.after = 0
-                yield Wait(self._pool.closed, cursor.backoff.next())
-
-
-class _Cursor:
-    """The position of a session watch across streams."""
-
-    def __init__(self, request: pb.WatchSessionsRequest, after: int) -> None:
-        self._request = request
-        self.after = after
-        self.backoff = Backoff()
-        self._reader_has_state = after > 0
-        self._resync = False
-        # Listed sessions may be newer than where the changes begin. Resuming before them would repeat older states.
-        self._listed_to = 0
-
-    def start(self) -> pb.WatchSessionsRequest:
-        self._resync, self._listed_to = self._reader_has_state and not self.after, 0
-        request = pb.WatchSessionsRequest(after_revision=self.after)
-        request.MergeFrom(self._request)
-        return request
-
-    def handle(self, response: pb.WatchSessionsResponse) -> Stream[Change]:
-        if self._resync:
-            self._resync = self._reader_has_state = False
-            yield Change(resync=True)
-        for event in response.events:
-            if response.revision:
-                self._advance(event.revision)
-            else:
-                self._listed_to = max(self._listed_to, event.revision)
-            self._reader_has_state = True
-            if self._request.keys_only:  # a node may ignore that
-                event.session.ClearField("value")
-            yield Change(
-                to_session(event.session),
-                event.deleted,
-                event.expired,
-                revision=self.after,
-                appended=event.appended,
-                trim_before=event.trim_before,
-            )
-        if self._advance(response.revision):
-            yield Change(revision=self.after)
-
-    def _advance(self, revision: int) -> bool:
-        if revision <= self.after or revision < self._listed_to:
-            return False
-        self.after, self.backoff = revision, Backoff()
-        return True
+        yield from watch_sessions(self._pool, request, after)

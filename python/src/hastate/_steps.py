@@ -2,81 +2,60 @@
 """Runs one implementation both blocking and under asyncio.
 
 An operation is a generator. It yields a Wait wherever it would block, and a streaming operation also yields its
-items. The four decorators at the end turn such a generator function into a plain or an asyncio method.
+items. The decorators at the end turn such a generator function into a plain or an asyncio method.
 """
 
 from __future__ import annotations
 
 import asyncio
 import collections
-import contextlib
 import functools
 import random
 import threading
 import time
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
-from dataclasses import dataclass
 from typing import Any, ParamSpec, TypeVar
+
+from ._loops import Loop, Timer, blocking_loop, call_soon
+from ._signal import Signal
 
 P = ParamSpec("P")
 T = TypeVar("T")
+IDLE_AFTER = 1.0  # seconds without a poll after which blocking calls first look at their connections
 
 
-class Signal:
-    """A one-time event that any thread can set, and that threads and event loops can wait for."""
-
-    def __init__(self) -> None:
-        self._lock = threading.RLock()
-        self._callbacks: set[Callable[[], object]] = set()
-        self.is_set = False
-
-    def set(self, *_: object) -> None:
-        with self._lock:
-            self.is_set = True
-            callbacks, self._callbacks = self._callbacks, set()
-        for callback in callbacks:
-            callback()
-
-    @contextlib.contextmanager
-    def calling(self, callback: Callable[[], object]) -> Generator[None]:
-        """Calls back if the signal is set before or during the block."""
-        with self._lock:
-            self._callbacks.add(callback)
-        if self.is_set:
-            callback()
-        try:
-            yield
-        finally:
-            with self._lock:
-                self._callbacks.discard(callback)
-
-
-def call_soon(loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> None:
-    with contextlib.suppress(RuntimeError):  # the loop is closed, so nothing waits
-        loop.call_soon_threadsafe(callback)
-
-
-@dataclass(frozen=True)
 class Wait:
     """Suspends an operation until the signal is set or the timeout has passed."""
 
-    signal: Signal
-    timeout: float | None = None
+    __slots__ = ("signal", "timeout")
 
-    def block(self) -> None:
-        event = threading.Event()
-        with self.signal.calling(event.set):
-            event.wait(self.timeout)
+    def __init__(self, signal: Signal, timeout: float | None = None) -> None:
+        self.signal = signal
+        self.timeout = timeout
 
     async def suspend(self) -> None:
-        loop, event = asyncio.get_running_loop(), asyncio.Event()
-        timer = None if self.timeout is None else loop.call_later(self.timeout, event.set)
+        loop, thread = asyncio.get_running_loop(), threading.get_ident()
+        woken = loop.create_future()
+
+        def wake() -> None:
+            if threading.get_ident() != thread or loop.is_closed():
+                call_soon(loop, functools.partial(_finish, woken))
+            else:
+                _finish(woken)
+
+        timer = None if self.timeout is None else loop.call_later(self.timeout, wake)
+        self.signal.add(wake)
         try:
-            with self.signal.calling(lambda: call_soon(loop, event.set)):
-                await event.wait()
+            await woken
         finally:
+            self.signal.remove(wake)
             if timer:
                 timer.cancel()
+
+
+def _finish(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)
 
 
 Steps = Generator[Wait, None, T]
@@ -130,16 +109,67 @@ class Semaphore:
                 self._free += 1
 
 
+class Task:
+    """Runs an operation in the background of a loop. Only that loop may cancel it."""
+
+    def __init__(self, loop: Loop, steps: Steps[None]) -> None:
+        self._loop = loop
+        self._steps = steps
+        self._wait: Wait | None = None
+        self._timer: Timer | None = None
+        loop.call_soon(self._step)
+
+    def cancel(self) -> None:
+        self._stop_waiting()
+        self._steps.close()
+
+    def _step(self) -> None:
+        self._stop_waiting()
+        wait = self._wait = next(self._steps, None)
+        if wait:
+            if wait.timeout is not None:
+                self._timer = self._loop.call_later(wait.timeout, self._wake)
+            wait.signal.add(self._wake)
+
+    def _wake(self) -> None:
+        call_soon(self._loop, functools.partial(self._resume, self._wait))
+
+    def _resume(self, wait: Wait | None) -> None:
+        if wait and wait is self._wait:  # both its signal and its timer may have woken it
+            self._step()
+
+    def _stop_waiting(self) -> None:
+        if self._wait:
+            self._wait.signal.remove(self._wake)
+        if self._timer:
+            self._timer.cancel()
+        self._wait = self._timer = None
+
+
+def _advance(steps: Generator[Any, None, Any]) -> Any:
+    """Blocks until an operation yields an item. Raises StopIteration at its end."""
+    loop = blocking_loop()
+    with loop:
+        try:
+            if time.monotonic() - loop.polled_at > IDLE_AFTER:
+                loop.catch_up()
+            while isinstance(step := next(steps), Wait):
+                loop.wait(step.signal, step.timeout)
+        except BaseException:
+            steps.close()
+            raise
+        return step
+
+
 def blocking(operation: Callable[P, Steps[T]]) -> Callable[P, T]:
     @functools.wraps(operation)
     def method(*args: P.args, **kwargs: P.kwargs) -> T:
-        with contextlib.closing(operation(*args, **kwargs)) as steps:
-            try:
-                while True:
-                    next(steps).block()
-            except StopIteration as stop:
-                result: T = stop.value
-                return result
+        try:
+            step = _advance(operation(*args, **kwargs))
+        except StopIteration as stop:
+            result: T = stop.value
+            return result
+        raise AssertionError(f"{operation} has yielded {step!r}")
 
     return method
 
@@ -147,13 +177,15 @@ def blocking(operation: Callable[P, Steps[T]]) -> Callable[P, T]:
 def awaitable(operation: Callable[P, Steps[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
     @functools.wraps(operation)
     async def method(*args: P.args, **kwargs: P.kwargs) -> T:
-        with contextlib.closing(operation(*args, **kwargs)) as steps:
-            try:
-                while True:
-                    await next(steps).suspend()
-            except StopIteration as stop:
-                result: T = stop.value
-                return result
+        steps = operation(*args, **kwargs)
+        try:
+            while True:
+                await next(steps).suspend()
+        except StopIteration as stop:
+            result: T = stop.value
+            return result
+        finally:
+            steps.close()
 
     return method
 
@@ -161,12 +193,15 @@ def awaitable(operation: Callable[P, Steps[T]]) -> Callable[P, Coroutine[Any, An
 def iterable(operation: Callable[P, Stream[T]]) -> Callable[P, Generator[T, None, None]]:
     @functools.wraps(operation)
     def method(*args: P.args, **kwargs: P.kwargs) -> Generator[T, None, None]:
-        with contextlib.closing(operation(*args, **kwargs)) as steps:
-            for step in steps:
-                if isinstance(step, Wait):
-                    step.block()
-                else:
-                    yield step
+        steps = operation(*args, **kwargs)
+        try:
+            while True:
+                yield _advance(steps)
+        except StopIteration:
+            return
+        finally:
+            with blocking_loop():
+                steps.close()
 
     return method
 
@@ -174,11 +209,30 @@ def iterable(operation: Callable[P, Stream[T]]) -> Callable[P, Generator[T, None
 def async_iterable(operation: Callable[P, Stream[T]]) -> Callable[P, AsyncGenerator[T, None]]:
     @functools.wraps(operation)
     async def method(*args: P.args, **kwargs: P.kwargs) -> AsyncGenerator[T, None]:
-        with contextlib.closing(operation(*args, **kwargs)) as steps:
+        steps = operation(*args, **kwargs)
+        try:
             for step in steps:
                 if isinstance(step, Wait):
                     await step.suspend()
                 else:
                     yield step
+        finally:
+            steps.close()
+
+    return method
+
+
+def either(plain: Callable[P, Any], asynchronous: Callable[..., Any]) -> Callable[P, Any]:
+    """Returns a method that is the asynchronous one where an event loop runs, and the plain one elsewhere."""
+
+    @functools.wraps(plain)
+    def method(*args: P.args, **kwargs: P.kwargs) -> Any:
+        try:
+            asyncio.get_running_loop()
+        except RuntimeError:
+            chosen: Callable[..., Any] = plain
+        else:
+            chosen = asynchronous
+        return chosen(*args, **kwargs)
 
     return method

@@ -10,7 +10,8 @@ import json
 import os
 import re
 import ssl
-from collections.abc import Sequence
+import tempfile
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -34,18 +35,47 @@ class TLS:
     key: str | os.PathLike[str] | None = None
 
     def credentials(self) -> grpc.ChannelCredentials:
+        """Returns the same files for a grpcio channel."""
+        self._context()  # gRPC would report a wrong key only as a failure to connect
+        return grpc.ssl_channel_credentials(*self._read())
+
+    def _read(self) -> tuple[bytes | None, bytes | None, bytes | None]:
         if bool(self.cert) != bool(self.key):
             raise InvalidArgument("the TLS certificate and key must be given together")
         ca, key, cert = _pem(self.ca, "CERTIFICATE"), _pem(self.key, "PRIVATE KEY"), _pem(self.cert, "CERTIFICATE")
         if key and (b"BEGIN ENCRYPTED" in key or b"4,ENCRYPTED" in key):
             raise InvalidArgument(f"{self.key} is encrypted: decrypt it with 'openssl pkey -in KEY -out NEW_KEY'")
-        if self.cert and self.key:
-            try:  # gRPC would report a wrong key only as a failure to connect
-                ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(self.cert, self.key)
-            except ssl.SSLError as error:
-                if error.reason in ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH"):
-                    raise InvalidArgument(f"{self.key} is not the key of {self.cert}") from None
-        return grpc.ssl_channel_credentials(ca, key, cert)
+        return ca, key, cert
+
+    def _context(self) -> ssl.SSLContext:
+        ca, key, cert = self._read()
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.set_alpn_protocols(["h2"])
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as in Go, the CA need not be a root
+        try:
+            if ca:
+                context.load_verify_locations(cadata=ca.decode("ascii", "ignore"))
+            else:
+                context.load_default_certs()
+            if self.cert and self.key and cert and key:
+                with _file_with(cert, self.cert) as cert_file, _file_with(key, self.key) as key_file:
+                    context.load_cert_chain(cert_file, key_file)
+        except ssl.SSLError as error:
+            if error.reason in ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED"):
+                raise InvalidArgument(f"{self.key} is not the key of {self.cert}") from None
+            raise InvalidArgument(f"cannot use {self}: {error}") from None
+        return context
+
+
+@contextlib.contextmanager
+def _file_with(pem: bytes, path: str | os.PathLike[str]) -> Iterator[Path]:
+    """OpenSSL takes only files, and not as every editor saves them."""
+    if Path(path).read_bytes() == pem:
+        yield Path(path)
+        return
+    with tempfile.TemporaryDirectory() as directory:  # only this user can enter it
+        Path(directory, "pem").write_bytes(pem)
+        yield Path(directory, "pem")
 
 
 @dataclass(frozen=True)
@@ -65,9 +95,21 @@ class Target:
         return Target(endpoints, replace(pair, ca=self.tls.ca or base.tls.ca))
 
 
+def own_node() -> Target | None:
+    """Returns how to reach the node that has started this process, if one has."""
+    if not (endpoints := os.environ.get("HASTATE_ENDPOINTS")):
+        return None
+    files = [os.environ.get(f"HASTATE_TLS_{name}") for name in ("CA", "CERT", "KEY")]
+    return Target(
+        _split([endpoints]), TLS(*files) if any(files) else None, os.environ.get("HASTATE_PLAINTEXT") == "true"
+    )
+
+
 def resolve(endpoints: str | Sequence[str] | None, context: str | None, tls: TLS | None, plaintext: bool) -> Target:
     if endpoints is None and not context:
         endpoints = os.environ.get("HACTL_ENDPOINTS") or None
+        if not (endpoints or os.environ.get("HACTL_CONFIG")) and (node := own_node()):
+            return Target((), tls, plaintext).over(node)
     target = Target(_split([endpoints] if isinstance(endpoints, str) else endpoints or ()), tls, plaintext)
     if endpoints is not None and not target.endpoints:  # the default endpoint may be another cluster
         raise InvalidArgument("the list of endpoints is empty: give the host:port of at least one node")

@@ -11,7 +11,7 @@ from .v1 import common_pb2, group_pb2, session_pb2
 
 @dataclass(frozen=True)
 class Model:
-    """One version of a model. The digest has the form "sha256:HEX"."""
+    """One version of a model. The digest has the form "sha256:HEX". Without it, the name and version identify it."""
 
     name: str
     version: str = ""
@@ -86,6 +86,15 @@ class Usage:
 
     sessions: int
     bytes: int
+
+
+def same_model(has: Model | None, wanted: Model) -> bool:
+    """Compares the digests. If either model lacks one, it compares names and versions."""
+    if not has:
+        return False
+    if has.digest and wanted.digest:
+        return has.digest == wanted.digest
+    return (has.name, has.version) == (wanted.name, wanted.version)
 
 
 def to_model(ref: common_pb2.ModelRef) -> Model | None:

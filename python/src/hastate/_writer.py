@@ -11,7 +11,6 @@ from collections.abc import Sequence
 from ._errors import ClientExpired, Conflict, Error, Fenced, LimitExceeded, NotFound, OutcomeUnknown, Unavailable
 from ._pool import MAX_MESSAGE_BYTES, Doubt, Pool
 from ._steps import Semaphore, Steps, Wait
-from .v1 import common_pb2
 from .v1 import session_pb2 as pb
 
 MAX_IN_FLIGHT = 128  # further writes wait in their callers
@@ -28,15 +27,19 @@ class _Registration:
         self.last = 0
         self.pending: dict[int, None] = {}  # in ascending order
 
-    def begin(self) -> common_pb2.RequestId | None:
-        """Returns the next request ID, or None while the cluster has no room for another result."""
+    def begin(self, item: pb.PipelineItem) -> int:
+        """Gives an item the next request ID, and returns its number. That is 0 while the cluster has no room."""
         with self._lock:
             oldest = next(iter(self.pending), self.last + 1)
             if self.last + 1 - oldest >= self._window:
-                return None
+                return 0
             self.last += 1
             self.pending[self.last] = None
-            return common_pb2.RequestId(client=self.client, seq=self.last, acked_below=oldest)
+            request_id = item.request
+            request_id.client = self.client
+            request_id.seq = self.last
+            request_id.acked_below = oldest
+            return self.last
 
     def end(self, seq: int) -> None:
         with self._lock:
@@ -46,10 +49,14 @@ class _Registration:
 class Writer:
     def __init__(self, pool: Pool, name: str) -> None:
         self._pool, self._name = pool, name
+        self.reset()
+
+    def reset(self) -> None:
+        """Begins without a client ID. A forked process must not use that of its parent."""
         self._slots, self._registering = Semaphore(MAX_IN_FLIGHT), Semaphore(1)
         self._registration: _Registration | None = None
 
-    def write(self, request: pb.BatchRequest, deadline: float) -> Steps[Sequence[pb.SessionOpResult]]:
+    def write(self, request: pb.PipelineRequest, deadline: float) -> Steps[Sequence[pb.SessionOpResult]]:
         if (size := request.ByteSize()) > MAX_MESSAGE_BYTES:
             message = f"the request has {size} bytes, the limit is {MAX_MESSAGE_BYTES}"
             raise LimitExceeded(message, "bytes of a message", MAX_MESSAGE_BYTES, size)
@@ -57,24 +64,25 @@ class Writer:
             raise Unavailable(f"timed out behind {MAX_IN_FLIGHT} other writes")
         try:
             for _ in range(MAX_REGISTRATIONS):
-                with contextlib.suppress(ClientExpired):  # nothing was applied, so a new client ID is safe
-                    return (yield from self._send((yield from self._register(deadline)), request, deadline))
+                try:
+                    registration = self._registration or (yield from self._register(deadline))
+                    return (yield from self._send(registration, request, deadline))
+                except ClientExpired:  # nothing was applied, so a new client ID is safe
+                    continue
             raise Unavailable("the cluster keeps dropping this client's ID: it has too many writers")
         finally:
             self._slots.release()
 
     def _send(
-        self, registration: _Registration, request: pb.BatchRequest, deadline: float
+        self, registration: _Registration, request: pb.PipelineRequest, deadline: float
     ) -> Steps[Sequence[pb.SessionOpResult]]:
-        while (request_id := registration.begin()) is None:
+        while not (seq := registration.begin(request.items[0])):
             if time.monotonic() >= deadline:
                 raise Unavailable("timed out behind an earlier write that has no response yet")
             yield Wait(self._pool.closed, 0.02)
         doubt = Doubt()
         try:
-            request.request.CopyFrom(request_id)
-            reply = yield from self._pool.call("SessionService/Batch", request, pb.BatchResponse, deadline, doubt=doubt)
-            return reply.results
+            return (yield from self._pool.pipe(request, deadline, doubt=doubt)).results
         except (Conflict, Fenced, NotFound):
             raise  # the state machine decides these after deduplication, so they hold for all attempts
         except Error as error:
@@ -84,11 +92,9 @@ class Writer:
                 raise OutcomeUnknown(f"the write may have been applied, so read the session back: {error}") from error
             raise
         finally:
-            registration.end(request_id.seq)
+            registration.end(seq)
 
     def _register(self, deadline: float) -> Steps[_Registration]:
-        if registration := self._registration:
-            return registration
         if not (yield from self._registering.acquire(deadline)):
             raise Unavailable("timed out waiting for the cluster to register this client")
         try:

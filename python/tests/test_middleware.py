@@ -1,0 +1,148 @@
+# SPDX-License-Identifier: Apache-2.0
+"""PrimaryMiddleware, with the test as the node and as the ASGI server."""
+
+import asyncio
+import contextlib
+
+import pytest
+from cluster import PATIENCE, wait_for
+from fastapi import FastAPI, WebSocket
+from fastapi.responses import StreamingResponse
+from test_instance import make_node, node  # noqa: F401
+
+import hastate
+from hastate.v1 import instance_pb2 as pb
+
+
+class Exchange:
+    """One call of an application."""
+
+    def __init__(self, app, kind, path="/", first=None):
+        self.sent, self.incoming = asyncio.Queue(), asyncio.Queue()
+        self.incoming.put_nowait({"type": first or f"{kind}.request"})
+        scope = {"type": kind, "method": "GET", "path": path, "headers": [], "query_string": b""}
+        self.task = asyncio.create_task(app(scope, self.incoming.get, self.sent.put))
+
+    async def next(self, field="type"):
+        return (await asyncio.wait_for(self.sent.get(), PATIENCE))[field]
+
+
+@contextlib.asynccontextmanager
+async def running(app):
+    lifespan = Exchange(app, "lifespan", first="lifespan.startup")
+    assert await lifespan.next() == "lifespan.startup.complete"
+    yield
+    lifespan.incoming.put_nowait({"type": "lifespan.shutdown"})
+    assert await lifespan.next() == "lifespan.shutdown.complete"
+    await lifespan.task
+
+
+@pytest.fixture
+def app(node):  # noqa: F811
+    app = FastAPI()
+    app.add_middleware(hastate.PrimaryMiddleware, instance=node.instance, exempt=["/metrics"])
+    app.node, app.entered, app.proceed = node, asyncio.Event(), asyncio.Event()
+
+    @app.get("/metrics")
+    @app.get("/")
+    def hello():
+        return "hello"
+
+    @app.get("/slow")
+    async def slow():
+        app.entered.set()
+        await app.proceed.wait()
+        async with node.instance.work() as lease:  # as in a program that had no middleware
+            return lease.epoch
+
+    @app.get("/conflict")
+    async def conflict():
+        raise hastate.Conflict("taken")
+
+    @app.get("/stream")
+    async def stream():
+        async def tokens():
+            yield "one"
+            await app.proceed.wait()
+            node.now += 60  # as after a freeze: nothing has noticed the end of the lease yet
+            yield "two"
+
+        return StreamingResponse(tokens())
+
+    @app.websocket("/")
+    async def chat(websocket: WebSocket):
+        await websocket.accept()
+        await websocket.receive_text()
+
+    return app
+
+
+def test_only_the_primary_serves(app):
+    async def run():
+        async with running(app):
+            assert await Exchange(app, "http").next("status") == 503
+            assert await Exchange(app, "http", "/metrics").next("status") == 200
+            assert await Exchange(app, "websocket", first="websocket.connect").next() == "websocket.close"
+            await asyncio.to_thread(app.node.promote, 1)
+            assert await Exchange(app, "http").next("status") == 200
+            assert await Exchange(app, "http", "/conflict").next("status") == 409
+
+    asyncio.run(run())
+    assert [app.node.next_call(), app.node.next_call()] == [("promote", 1), ("demote", 1)]
+
+
+def test_a_switchover_waits_for_requests(app):
+    async def run():
+        async with running(app):
+            await asyncio.to_thread(app.node.promote, 1)
+            slow = Exchange(app, "http", "/slow")
+            await app.entered.wait()
+            drain = {"mode": pb.DEMOTE_MODE_DRAIN, "deadline_ms": PATIENCE * 1000}
+            demotion = asyncio.create_task(asyncio.to_thread(app.node.demote, 1, **drain))
+            await asyncio.to_thread(wait_for, lambda: app.node.status().state == pb.INSTANCE_STATE_DRAINING)
+            assert await Exchange(app, "http").next("status") == 503
+            assert not demotion.done()
+            app.proceed.set()
+            assert await slow.next("status") == 200
+            await demotion
+
+    asyncio.run(run())
+
+
+def test_the_end_of_the_lease_cancels_requests_and_websockets(app):
+    async def run():
+        async with running(app):
+            await asyncio.to_thread(app.node.promote, 1)
+            slow, chat = Exchange(app, "http", "/slow"), Exchange(app, "websocket", first="websocket.connect")
+            await app.entered.wait()
+            assert await chat.next() == "websocket.accept"
+            app.node.now += 60
+            assert (await slow.next("status"), await chat.next("code")) == (503, 1013)
+
+    asyncio.run(run())
+
+
+def test_a_response_is_aborted_before_it_sends_without_a_lease(app):
+    async def run():
+        async with running(app):
+            await asyncio.to_thread(app.node.promote, 1)
+            stream = Exchange(app, "http", "/stream")
+            assert (await stream.next("status"), await stream.next("body")) == (200, b"one")
+            app.proceed.set()
+            await asyncio.wait([stream.task])
+            assert stream.task.exception()
+            assert stream.sent.empty()
+
+    asyncio.run(run())
+
+
+def test_an_application_without_a_lifespan(node):  # noqa: F811
+    async def only_http(scope, receive, send):
+        assert scope["type"] == "http"
+
+    async def run():
+        async with running(hastate.PrimaryMiddleware(only_http, node.instance)):
+            await asyncio.to_thread(node.promote, 1)
+
+    asyncio.run(run())
+    assert node.next_call() == ("promote", 1)
