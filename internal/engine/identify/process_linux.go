@@ -31,6 +31,7 @@ func processOf(pid int) process {
 	if err != nil || stat.State == "Z" {
 		return process{}
 	}
+	now := time.Now() // before the uptime, so that a delay between the two cannot make a newer file seem old
 	var uptime unix.Timespec
 	if unix.ClockGettime(unix.CLOCK_BOOTTIME, &uptime) != nil {
 		return process{}
@@ -41,7 +42,7 @@ func processOf(pid int) process {
 	age := time.Duration(uptime.Nano()) - time.Duration(stat.Starttime+1)*tick //nolint:gosec // it is an uptime
 	return process{
 		id:      processID{Boot: strings.TrimSpace(string(boot)), PID: pid, Ticks: stat.Starttime},
-		started: time.Now().Add(-age),
+		started: now.Add(-age),
 	}
 }
 
