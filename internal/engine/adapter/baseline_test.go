@@ -43,6 +43,23 @@ func TestWrite_MatchesTheFixture(t *testing.T) {
 	}
 }
 
+func TestRecord_KeepsTheLongestWaitForAnySetup(t *testing.T) {
+	const withWait = "testdata/with_longest_wait.json"
+	patient := known
+	patient.LongestAnswered = 90 * time.Second
+	path := filepath.Join(t.TempDir(), "baseline.json")
+	if err := WriteBaseline(path, NewBaselineKeeper(key, patient)); err != nil {
+		t.Fatal(err)
+	}
+	stored := ReadBaseline(withWait)
+	if got := ReadBaseline(path); got != stored || stored.For(key) != patient {
+		t.Errorf("wrote %+v, and the fixture has %+v", got, stored)
+	}
+	if got := stored.For(BaselineKey{Model: key.Model, Setup: "another"}); got.LongestAnswered != 90*time.Second {
+		t.Errorf("another setup has %+v", got)
+	}
+}
+
 func TestRead_KnowsNothingWithoutAGoodFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "baseline.json")
 	if got := ReadBaseline(path); got != (BaselineRecord{}) {
