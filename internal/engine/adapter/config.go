@@ -89,8 +89,8 @@ type Config struct {
 	ServerName string
 	// KeyFile is for the same kinds as CAFile.
 	KeyFile string
-	// Stall says when an engine that hangs is FAILED. With it or Canary, a server of KindHTTP or
-	// KindTCP is judged like that of a preset: by its work, and not only by probes.
+	// Stall says when an engine that hangs is FAILED. Without it and Canary, only probes make a
+	// server of KindHTTP or KindTCP DOWN.
 	Stall Stall
 	// Canary says which test request the server gets, and when. It is not for KindGRPC.
 	Canary Canary
@@ -158,9 +158,9 @@ type Hooks struct {
 func (c Config) withDefaults() Config {
 	c.Interval = cmp.Or(c.Interval, DefaultInterval)
 	if c.Timeout == 0 {
-		c.Timeout = DefaultTimeout
-		if c.isJudged() {
-			c.Timeout = DefaultPresetTimeout
+		c.Timeout = DefaultPresetTimeout
+		if c.Kind == KindGRPC || c.isOnlyProbed() {
+			c.Timeout = DefaultTimeout
 		}
 	}
 	c.FailAfter = cmp.Or(c.FailAfter, DefaultFailAfter)
@@ -205,7 +205,7 @@ func (c Config) Validate() error {
 			c.Kind)
 		_, err := c.address()
 		errs = append(errs, err)
-		if c.isJudged() {
+		if !c.isOnlyProbed() {
 			errs = append(errs, c.limits().Validate())
 		}
 	default:
@@ -250,6 +250,16 @@ func (c Config) address() (string, error) {
 	port := cmp.Or(u.Port(), map[string]string{"http": "80", "https": "443"}[u.Scheme])
 	addr := net.JoinHostPort(u.Hostname(), port)
 	return addr, validateHostPort(addr)
+}
+
+// HealthPath returns the path of the health URL of a server of KindHTTP, if that is at address.
+// Otherwise it returns "".
+func (c Config) HealthPath(address string) string {
+	target, err := url.Parse(c.Target)
+	if c.Kind != KindHTTP || err != nil || target.Host != address {
+		return ""
+	}
+	return cmp.Or(target.Path, "/")
 }
 
 // TLS is how requests reach a server that is watched by TLS; nil: in plaintext. It trusts the
@@ -297,11 +307,8 @@ func Open(cfg Config) (Instance, error) {
 			return nil, fmt.Errorf("%w: instance: hook: %w", hastate.ErrInvalid, err)
 		}
 	}
-	switch {
-	case cfg.Kind == KindGRPC:
+	if cfg.Kind == KindGRPC {
 		return openGRPC(cfg), nil
-	case cfg.isJudged():
-		return openAttached(cfg)
 	}
-	return openProbed(cfg)
+	return openAttached(cfg)
 }

@@ -14,7 +14,7 @@ func (c Config) Describe(ctx context.Context, earlier []preset.Description) ([]p
 	server := c.Server
 	if server == nil && c.isPreset() {
 		var err error
-		server, err = c.openPreset()
+		server, err = c.openPreset(nil)
 		if err != nil {
 			return nil, err
 		}

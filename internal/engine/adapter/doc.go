@@ -5,8 +5,7 @@
 // InstanceService (kind "grpc"), or it is an unmodified server of which only a
 // health URL (kind "http") or a port (kind "tcp") is known, with exec hooks
 // that promote and demote it, or its dialect is known by name (package preset).
-// Package tracker judges the latter, and kinds "http" and "tcp" if Config.Stall or
-// Config.Canary is set.
+// Package tracker judges them all, except that an InstanceService reports its own state.
 //
 // What holds for all kinds:
 //

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/engine/preset"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -72,7 +73,7 @@ func FuzzStatus(f *testing.F) {
 		}
 		st := statusOf(m)
 		wantStatus(t, st)
-		v := &view{interval: time.Second, failAfter: 3, bySilence: true}
+		v := &view{interval: time.Second, failAfter: 3}
 		now := time.Unix(100, 0)
 		v.take(event{kind: heard, status: st}, now)
 		if got := v.status(now); got.State != st.State || got.Reason != st.Reason {
@@ -99,10 +100,10 @@ func FuzzText(f *testing.F) {
 // FuzzView gives a view any events at any times: what it reports can be written to
 // the log, and a server that is gone is DOWN until it is heard.
 func FuzzView(f *testing.F) {
-	f.Add(true, []byte{0, 1, 1, 200, 3, 1, 2, 2})
-	f.Add(false, []byte{2, 1, 2, 1, 2, 1, 0, 1, 1, 1})
-	f.Fuzz(func(t *testing.T, bySilence bool, steps []byte) {
-		v := &view{interval: time.Second, failAfter: 3, bySilence: bySilence}
+	f.Add([]byte{0, 1, 1, 200, 3, 1, 2, 2})
+	f.Add([]byte{2, 1, 2, 1, 2, 1, 0, 1, 1, 1})
+	f.Fuzz(func(t *testing.T, steps []byte) {
+		v := &view{interval: time.Second, failAfter: 3}
 		now := time.Unix(100, 0)
 		for ; len(steps) >= 2; steps = steps[2:] {
 			e := event{kind: eventKind(steps[0] % 4), reason: text(string(steps))}
@@ -151,7 +152,7 @@ func FuzzHealthAnswer(f *testing.F) {
 		_ = lis.Close()
 		<-served
 	})
-	in, err := openProbed(Config{
+	in, err := openAttached(Config{
 		Kind:      KindHTTP,
 		Target:    "http://" + lis.Addr().String() + "/health",
 		Timeout:   5 * time.Second,
@@ -163,19 +164,16 @@ func FuzzHealthAnswer(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, answer []byte) {
 		answers <- answer
-		e := in.probe(t.Context())
-		in.free()
+		look := in.look(t.Context())
+		_ = in.Close() // so that the next answer gets a new connection
 		select {
 		case <-answers: // nobody asked
 		default:
 		}
-		wantText(t, e.reason, hastate.MaxTextBytes)
-		if e.kind == heard && !strings.Contains(string(answer), "200") || e.kind == gone {
-			t.Fatalf("%q is taken for %+v", answer, e)
+		wantText(t, text(look.Reason), hastate.MaxTextBytes)
+		if look.State == stReady && !strings.Contains(string(answer), "200") || look.Reach == preset.Refused {
+			t.Fatalf("%q is taken for %+v", answer, look)
 		}
-		v := &view{interval: time.Second, failAfter: 3}
-		v.take(e, time.Unix(1, 0))
-		wantStatus(t, v.status(time.Unix(1, 0)))
 	})
 }
 

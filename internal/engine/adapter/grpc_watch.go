@@ -38,7 +38,7 @@ const (
 var errNoStatus = errors.New("no status")
 
 func (g *grpcInstance) Watch(ctx context.Context, report func(Status)) error {
-	v := &view{interval: g.cfg.Interval, failAfter: g.cfg.FailAfter, bySilence: true}
+	v := &view{interval: g.cfg.Interval, failAfter: g.cfg.FailAfter}
 	return watch(ctx, g.cfg, v, report, g.feed)
 }
 

@@ -26,6 +26,8 @@ type attached struct {
 	cfg    Config
 	limits tracker.Limits
 	server preset.Server
+	// broken is preset.Config.Broken. It is nil unless probes are the only evidence.
+	broken chan struct{}
 	// ownCanary sends the request of Canary.Path. It is nil without one.
 	ownCanary preset.Server
 	guard     *guard
@@ -74,12 +76,9 @@ func (c Config) limits() tracker.Limits {
 // isPreset reports whether the server is attached by a preset, known or not.
 func (c Config) isPreset() bool { return c.Kind != KindGRPC && c.Kind != KindHTTP && c.Kind != KindTCP }
 
-// isJudged reports whether package tracker decides about the server's health.
-func (c Config) isJudged() bool {
-	if c.Kind == KindHTTP || c.Kind == KindTCP {
-		return c.Stall != Stall{} || c.Canary != Canary{}
-	}
-	return c.isPreset()
+// isOnlyProbed reports whether the user has left the server's health to its URL or its port alone.
+func (c Config) isOnlyProbed() bool {
+	return (c.Kind == KindHTTP || c.Kind == KindTCP) && c.Stall == Stall{} && c.Canary == Canary{}
 }
 
 // isPlain reports whether the server's kind has neither counters nor a canary.
@@ -100,8 +99,8 @@ func (c Config) presetOnly() []string {
 		{"ca", c.CAFile != "" && !http},
 		{"server_name", c.ServerName != "" && !http},
 		{"api_key_file", c.KeyFile != "" && !http},
-		{"stall", c.Stall != Stall{} && !c.isJudged()},
-		{"canary", c.Canary != Canary{} && !c.isJudged()},
+		{"stall", c.Stall != Stall{} && c.Kind == KindGRPC},
+		{"canary", c.Canary != Canary{} && c.Kind == KindGRPC},
 	} {
 		if f.set {
 			set = append(set, f.name)
@@ -125,7 +124,7 @@ func (c Config) validatePreset() error {
 		if c.Target == "" {
 			errs = append(errs,
 				fmt.Errorf("kind %s needs a target (the server's address), such as http://127.0.0.1:8000", c.Kind))
-		} else if s, err := c.openPreset(); err != nil { // it knows what it needs
+		} else if s, err := c.openPreset(nil); err != nil { // it knows what it needs
 			errs = append(errs, err)
 		} else {
 			errs = append(errs, s.Close())
@@ -145,24 +144,29 @@ func (c Config) validatePreset() error {
 	return errors.Join(append(errs, c.limits().Validate())...)
 }
 
-// openPreset opens what speaks with the server. It does not talk to it yet.
-func (c Config) openPreset() (preset.Server, error) {
+// openPreset opens what speaks with the server. It does not talk to it yet. broken is
+// preset.Config.Broken.
+func (c Config) openPreset(broken chan struct{}) (preset.Server, error) {
 	return preset.Open(c.Kind, preset.Config{
 		Target: c.Target, Model: c.Model, Metrics: c.Metrics, Timeout: c.Timeout,
-		CAFile: c.CAFile, ServerName: c.ServerName, KeyFile: c.KeyFile,
+		CAFile: c.CAFile, ServerName: c.ServerName, KeyFile: c.KeyFile, Strict: c.isOnlyProbed(), Broken: broken,
 	})
 }
 
 // openAttached opens the preset's connection.
 func openAttached(cfg Config) (*attached, error) {
+	var broken chan struct{}
+	if cfg.isOnlyProbed() {
+		broken = make(chan struct{}, 1)
+	}
 	server := cfg.Server
 	if server == nil {
 		var err error
-		if server, err = cfg.openPreset(); err != nil {
+		if server, err = cfg.openPreset(broken); err != nil {
 			return nil, fmt.Errorf("%w: instance: %w", hastate.ErrInvalid, err)
 		}
 	}
-	a := &attached{cfg: cfg, limits: cfg.limits(), server: server, guard: newGuard()}
+	a := &attached{cfg: cfg, limits: cfg.limits(), server: server, broken: broken, guard: newGuard()}
 
 	switch {
 	case cfg.Canary.Path != "":

@@ -99,7 +99,8 @@ func (a *attached) ready(ctx context.Context, model *pb.ModelRef) (preset.Look, 
 		l := a.look(ctx)
 		var err error
 		switch {
-		case l.Reach == preset.Refused || l.State == pb.InstanceState_INSTANCE_STATE_FAILED || l.NeedsKey:
+		case l.Reach == preset.Refused || l.State == pb.InstanceState_INSTANCE_STATE_FAILED || l.NeedsKey,
+			a.cfg.isOnlyProbed() && l.State != pb.InstanceState_INSTANCE_STATE_READY:
 			return l, fmt.Errorf("%w: the model server is not healthy: %s", hastate.ErrPrecondition, text(l.Reason))
 		case l.State == pb.InstanceState_INSTANCE_STATE_READY && !lacksDigest(model, l.Models),
 			a.nothingToLoad(ctx, l, model):
@@ -154,7 +155,8 @@ func (a *attached) demote(ctx context.Context, d Demotion, end time.Time) error 
 	if a.cfg.Fence == FenceGate {
 		return nil // the gate has canceled the server's requests and forwards no new ones
 	}
-	drained := d.Mode == pb.DemoteMode_DEMOTE_MODE_DRAIN && a.drain(ctx, end, d.Idle)
+	mayDrain := d.Mode == pb.DemoteMode_DEMOTE_MODE_DRAIN && !a.cfg.isOnlyProbed()
+	drained := mayDrain && a.drain(ctx, end, d.Idle)
 	err := a.server.Silence(ctx)
 	// Who has finished its work need not be killed for that, and load its model anew. The counters
 	// of an engine that hangs may not show what it has: a canary says that it does not.

@@ -39,6 +39,8 @@ type watching struct {
 	// remembered is the baseline that was last put into unsaved, which only the loop sends to.
 	remembered tracker.Baseline
 	unsaved    chan BaselineRecord
+	// wasReady is set if the latest probe found the server READY.
+	wasReady atomic.Bool
 	// quiet is set while nothing depends on the next probe: see isQuiet.
 	quiet atomic.Bool
 	// activeAt is when the server last had a request, or anything was wrong with it.
@@ -73,7 +75,9 @@ func (a *attached) Watch(ctx context.Context, report func(Status)) error {
 	defer w.wg.Wait()
 	defer cancel()
 	w.wg.Go(func() { w.repeat(ctx, w.lookOnce) })
-	w.wg.Go(func() { w.repeat(ctx, w.readOnce) })
+	if !a.cfg.isOnlyProbed() {
+		w.wg.Go(func() { w.repeat(ctx, w.readOnce) })
+	}
 	if a.baselinePath != "" {
 		w.wg.Go(func() { w.saveBaselines(ctx) })
 	}
@@ -153,7 +157,7 @@ func (w *watching) served(now time.Time) {
 // isQuiet reports whether a healthy server has had no request for a while. That is known only if
 // all clients use the gate. Their next request ends it within an interval.
 func (w *watching) isQuiet(now time.Time) bool {
-	if w.cfg.Work == nil || w.cfg.Fence != FenceGate {
+	if w.cfg.Work == nil || w.cfg.Fence != FenceGate || w.cfg.isOnlyProbed() {
 		return false
 	}
 	if !w.tracker.Activity().Quiet || w.probing.Load() > 0 {
@@ -219,7 +223,7 @@ func (w *watching) repeat(ctx context.Context, fn func(ctx context.Context)) {
 	for {
 		due := time.Now().Add(clock.NextAligned(w.cfg.Interval))
 		fn(ctx)
-		if retry.Sleep(ctx, time.Until(due)) != nil {
+		if w.sleepUntil(ctx, due) != nil {
 			return
 		}
 		for skipped := 1; skipped < quietIntervals && w.staysQuiet(); skipped++ {
@@ -228,6 +232,19 @@ func (w *watching) repeat(ctx context.Context, fn func(ctx context.Context)) {
 			}
 		}
 	}
+}
+
+// sleepUntil waits for the next probe. A broken connection to a server that has just been ready ends
+// that early, though not at once, because some servers close every connection.
+func (w *watching) sleepUntil(ctx context.Context, due time.Time) error {
+	const minPause = 100 * time.Millisecond
+	if w.broken == nil || !w.wasReady.Load() {
+		return retry.Sleep(ctx, time.Until(due))
+	}
+	if err := retry.Sleep(ctx, min(minPause, time.Until(due))); err != nil {
+		return err
+	}
+	return retry.SleepOrWake(ctx, time.Until(due), w.broken)
 }
 
 // staysQuiet reports whether the server is quiet, and has got no request since the loop said so.
@@ -251,6 +268,7 @@ func (w *watching) lookOnce(ctx context.Context) {
 	defer w.checks.RUnlock()
 	slept := w.slept.Load()
 	l := w.look(ctx)
+	w.wasReady.Store(l.State == pb.InstanceState_INSTANCE_STATE_READY)
 	w.learn(ctx, func(now time.Time) {
 		w.tracker.Probe(now, l)
 		if l.Reach != preset.Silent {

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -111,14 +112,12 @@ func TestHTTP_Watch(t *testing.T) {
 		w.until(t, "ready", isState(ready))
 		h.code.Store(0)
 		w.until(t, "down", isState(down))
-		var suspicious int
-		for _, st := range w.statuses() {
-			if st.State == ready && strings.Contains(st.Reason, "of 3 health checks failed") {
-				suspicious++
-			}
+		// The tracker warns from the second unanswered probe on.
+		warns := func(st adapter.Status) bool {
+			return st.State == ready && strings.Contains(st.Reason, "no response to health checks")
 		}
-		if suspicious < 2 {
-			t.Fatalf("%d reports with a reason before DOWN, want 2 at least", suspicious)
+		if !slices.ContainsFunc(w.statuses(), warns) {
+			t.Fatal("no warning came before DOWN")
 		}
 	})
 	t.Run("hung from the start", func(t *testing.T) {

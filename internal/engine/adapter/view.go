@@ -34,22 +34,18 @@ const (
 	heard eventKind = iota
 	// unready: the server answered that it is not ready.
 	unready
-	// locked: the server answered that it wants another key.
-	locked
 	// failed: no answer, or none that counts.
 	failed
 	// gone: its port refuses connections.
 	gone
 )
 
-// view turns events into the status that is reported. It is pure: time enters
+// view turns what an InstanceService says into the status that is reported. It is pure: time enters
 // as an argument.
 type view struct {
-	interval  time.Duration
+	interval time.Duration
+	// failAfter is after how many intervals without a word the server is DOWN.
 	failAfter int
-	// bySilence: DOWN after failAfter intervals without a word (grpc), not after
-	// failAfter failures (http, tcp).
-	bySilence bool
 
 	last Status
 	// known: the server has answered since the start or since it was gone.
@@ -61,9 +57,8 @@ type view struct {
 	// silence is the time since the last word, as far as this node has looked: see pass.
 	silence time.Duration
 	// looked is when time passed last.
-	looked   time.Time
-	failures int
-	reason   string // of the last failure, empty after a word
+	looked time.Time
+	reason string // of the last failure, empty after a word
 }
 
 // pass lets time pass. It comes once an interval at least: a longer gap counts as one, because this
@@ -79,11 +74,8 @@ func (v *view) pass(now time.Time) {
 // take learns an event.
 func (v *view) take(e event, now time.Time) {
 	v.pass(now)
-	switch e.kind {
-	case unready:
+	if e.kind == unready {
 		e = v.readUnready(e)
-	case locked:
-		e = v.readLocked(e)
 	}
 	switch e.kind {
 	case heard:
@@ -91,21 +83,18 @@ func (v *view) take(e event, now time.Time) {
 		v.known = true
 		v.gone = false
 		v.silence = 0
-		v.failures = 0
 		v.reason = ""
 		v.ready = v.ready || e.status.State == pb.InstanceState_INSTANCE_STATE_READY
 	case gone:
 		*v = view{
 			interval:  v.interval,
 			failAfter: v.failAfter,
-			bySilence: v.bySilence,
 			looked:    v.looked,
 			gone:      true,
 			reason:    e.reason,
 		}
 	default:
 		v.gone = false
-		v.failures++
 		v.reason = e.reason
 	}
 }
@@ -119,16 +108,6 @@ func (v *view) readUnready(e event) event {
 	return event{kind: heard, status: Status{State: pb.InstanceState_INSTANCE_STATE_LOADING, Reason: e.reason}}
 }
 
-// readLocked: who has answered before turns this node away, not its clients. It stands as it did.
-func (v *view) readLocked(e event) event {
-	if !v.known {
-		return event{kind: failed, reason: e.reason}
-	}
-	st := v.last
-	st.Reason = e.reason
-	return event{kind: heard, status: st}
-}
-
 // status is what to report at now.
 func (v *view) status(now time.Time) Status {
 	v.pass(now)
@@ -139,32 +118,22 @@ func (v *view) status(now time.Time) Status {
 		}
 		return down
 	}
+
 	st := v.last
-	if silence := v.silence; v.bySilence {
-		if silence <= silentAfter*v.interval && silence <= time.Duration(v.failAfter)*v.interval {
-			if v.reason != "" {
-				st.Reason = text("retrying: " + v.reason)
-			}
-			return st
+	isDown := v.silence > time.Duration(v.failAfter)*v.interval
+	if !isDown && v.silence <= silentAfter*v.interval {
+		if v.reason != "" {
+			st.Reason = text("retrying: " + v.reason)
 		}
-		reason := text(strings.TrimSuffix(fmt.Sprintf("silent for %v: %s", silence.Round(time.Millisecond), v.reason),
-			": "))
-		if silence > time.Duration(v.failAfter)*v.interval {
-			down.Reason = reason
-			down.Silent = silence - v.interval
-			return down
-		}
-		st.Reason = reason
 		return st
 	}
-	if v.failures >= v.failAfter {
-		down.Reason = text(fmt.Sprintf("%d consecutive health checks failed: %s", v.failures, v.reason))
-		down.Silent = max(v.silence-v.interval, 0)
-		return down
+
+	reason := fmt.Sprintf("silent for %v: %s", v.silence.Round(time.Millisecond), v.reason)
+	if isDown {
+		st = down
+		st.Silent = v.silence - v.interval
 	}
-	if v.failures > 0 {
-		st.Reason = text(fmt.Sprintf("%d of %d health checks failed: %s", v.failures, v.failAfter, v.reason))
-	}
+	st.Reason = text(strings.TrimSuffix(reason, ": "))
 	return st
 }
 

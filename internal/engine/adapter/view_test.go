@@ -23,74 +23,54 @@ func TestView(t *testing.T) {
 		kind:   failed,
 		reason: "slow",
 	}, event{kind: unready, reason: "503"}, event{kind: gone, reason: "refused"}
-	key := event{kind: locked, reason: "401"}
 	for _, tc := range []struct {
-		name      string
-		bySilence bool
-		events    []event
-		after     time.Duration // since the last event
-		want      pb.InstanceState
-		gone      bool
-		reason    string
+		name   string
+		events []event
+		after  time.Duration // since the last event
+		want   pb.InstanceState
+		gone   bool
+		reason string
 	}{
 		{name: "nothing known", want: stDown, reason: "no response yet"},
 		{name: "never answered", events: []event{slow}, want: stDown, reason: "slow"},
 		{name: "ready", events: []event{ready}, want: stReady},
-		{name: "one slow look", events: []event{ready, slow}, want: stReady, reason: "1 of 3"},
-		{name: "two slow looks", events: []event{ready, slow, slow}, want: stReady, reason: "2 of 3"},
-		{
-			name:   "three slow looks",
-			events: []event{ready, slow, slow, slow},
-			want:   stDown,
-			reason: "3 consecutive health checks",
-		},
-		{name: "not in a row", events: []event{ready, slow, slow, ready, slow, slow}, want: stReady, reason: "2 of 3"},
 		{name: "gone at once", events: []event{ready, dead}, want: stDown, gone: true, reason: "refused"},
 		{name: "gone, then slow", events: []event{ready, dead, slow}, want: stDown, reason: "slow"},
 		{name: "loading", events: []event{no}, want: stLoading, reason: "503"},
 		{name: "loading slowly", events: []event{no, slow, slow}, want: stLoading},
-		{name: "503 after ready", events: []event{ready, no, no}, want: stReady, reason: "2 of 3"},
-		{name: "503 for long after ready", events: []event{ready, no, no, no}, want: stDown},
-		{name: "another key after ready", events: []event{ready, key, key, key, key}, want: stReady, reason: "401"},
-		{name: "another key from the start", events: []event{key}, want: stDown, reason: "401"},
-		{name: "another key after gone", events: []event{ready, dead, key}, want: stDown, reason: "401"},
 		{name: "loading again after gone", events: []event{ready, dead, no}, want: stLoading},
-		{name: "stream fresh", bySilence: true, events: []event{ready}, after: 20 * time.Millisecond, want: stReady},
+		{name: "stream fresh", events: []event{ready}, after: 20 * time.Millisecond, want: stReady},
 		{
-			name:      "stream broke",
-			bySilence: true,
-			events:    []event{ready, slow, slow, slow, slow, slow},
-			want:      stReady,
-			reason:    "retrying: slow",
+			name:   "stream broke",
+			events: []event{ready, slow, slow, slow, slow, slow},
+			want:   stReady,
+			reason: "retrying: slow",
 		},
 		{
-			name:      "stream silent",
-			bySilence: true,
-			events:    []event{ready},
-			after:     31 * time.Millisecond,
-			want:      stDown,
-			reason:    "silent for 31ms",
+			name:   "stream silent",
+			events: []event{ready},
+			after:  31 * time.Millisecond,
+			want:   stDown,
+			reason: "silent for 31ms",
 		},
-		{name: "stream gone", bySilence: true, events: []event{ready, dead}, want: stDown, gone: true},
+		{name: "stream gone", events: []event{ready, dead}, want: stDown, gone: true},
 		{
-			name:      "grpc not ready after ready",
-			bySilence: true,
-			events:    []event{ready, no, no},
-			want:      stReady,
-			reason:    "retrying: 503",
+			name:   "grpc not ready after ready",
+			events: []event{ready, no, no},
+			want:   stReady,
+			reason: "retrying: 503",
 		},
 		{
-			name:      "grpc not ready for long after ready",
-			bySilence: true,
-			events:    []event{ready, no, no},
-			after:     31 * time.Millisecond,
-			want:      stDown,
-			reason:    "503",
+			name:   "grpc not ready for long after ready",
+			events: []event{ready, no, no},
+			after:  31 * time.Millisecond,
+			want:   stDown,
+			reason: "503",
 		},
-		{name: "grpc loading", bySilence: true, events: []event{no}, want: stLoading},
+		{name: "grpc loading", events: []event{no}, want: stLoading},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			v := &view{interval: 10 * time.Millisecond, failAfter: 3, bySilence: tc.bySilence}
+			v := &view{interval: 10 * time.Millisecond, failAfter: 3}
 			now := time.Now()
 			for _, e := range tc.events {
 				v.take(e, now)
@@ -102,7 +82,7 @@ func TestView(t *testing.T) {
 		})
 	}
 	t.Run("silent before down", func(t *testing.T) {
-		v := &view{interval: 10 * time.Millisecond, failAfter: 5, bySilence: true}
+		v := &view{interval: 10 * time.Millisecond, failAfter: 5}
 		now := time.Now()
 		v.take(ready, now)
 		st := watched(v, now, 35*time.Millisecond)
@@ -129,7 +109,7 @@ func watched(v *view, from time.Time, d time.Duration) Status {
 // TestView_StoodStill: a node that has stood still, with its server perhaps, does not take that for
 // silent. A server that says nothing after that either is.
 func TestView_StoodStill(t *testing.T) {
-	v, now := &view{interval: 10 * time.Millisecond, failAfter: 3, bySilence: true}, time.Now()
+	v, now := &view{interval: 10 * time.Millisecond, failAfter: 3}, time.Now()
 	v.take(event{kind: heard, status: Status{State: stReady}}, now)
 	v.status(now.Add(v.interval))
 	now = now.Add(time.Minute)

@@ -83,7 +83,7 @@ func newClient(cfg Config) (*client, error) {
 	return &client{cfg: cfg, base: strings.TrimRight(cfg.Target, "/"), host: u.Hostname(), key: key, http: &http.Client{
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		Transport: &http.Transport{
-			DialContext: dial, TLSClientConfig: secure,
+			DialContext: dialWatched(cfg.Broken), TLSClientConfig: secure,
 			MaxConnsPerHost: maxConns, MaxIdleConnsPerHost: 2, IdleConnTimeout: idleConn,
 			MaxResponseHeaderBytes: maxHeaders,
 			// A small answer must not unpack to a large one.

@@ -35,21 +35,27 @@ type plainHTTP struct {
 	record
 }
 
-func (s *plainHTTP) Look(ctx context.Context) Look { return s.settle(s.look(ctx)) }
+func (s *plainHTTP) Look(ctx context.Context) Look {
+	look := s.settle(s.look(ctx))
+	if s.cfg.Strict && look.State == pb.InstanceState_INSTANCE_STATE_FAILED {
+		look.State = pb.InstanceState_INSTANCE_STATE_DOWN // it may recover, so it is not restarted at once
+	}
+	return look
+}
 
 func (s *plainHTTP) look(ctx context.Context) Look {
 	a, err := s.get(ctx, "")
 	switch {
 	case err != nil:
 		return lost(err)
-	case a.ok(), a.status == http.StatusTooManyRequests:
+	case a.status == http.StatusOK, !s.cfg.Strict && (a.ok() || a.status == http.StatusTooManyRequests):
 		return seen(pb.InstanceState_INSTANCE_STATE_READY, nil, "%s", a)
 	case a.status == http.StatusServiceUnavailable:
 		return seen(pb.InstanceState_INSTANCE_STATE_LOADING, nil, "%s", a)
-	case a.status >= http.StatusInternalServerError && !a.missing():
-		return seen(pb.InstanceState_INSTANCE_STATE_FAILED, nil, "%s", a)
 	case a.locked() && s.cfg.KeyFile != "":
 		return Look{Reach: Silent, Reason: short(a.String()), NeedsKey: true}
+	case s.cfg.Strict, a.status >= http.StatusInternalServerError && !a.missing():
+		return seen(pb.InstanceState_INSTANCE_STATE_FAILED, nil, "%s", a)
 	}
 
 	// The program has no health route, or the path is mistyped. The warning leaves out the

@@ -167,6 +167,11 @@ type Config struct {
 	CanaryPath string
 	// CanaryBody is the body of that request: see adapter.Canary.Body.
 	CanaryBody string
+	// Strict is for preset http, if its health URL is the only evidence. Any status but 200 then counts
+	// like no response, except for the 503 of a server that is loading.
+	Strict bool
+	// Broken gets a token when the server ends a connection, as it does when it is killed. It may be nil.
+	Broken chan struct{}
 	// Timeout bounds calls whose context has no deadline; 0: 10 s.
 	Timeout time.Duration
 }

@@ -13,6 +13,7 @@ import (
 	"net/url"
 	"time"
 
+	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/sockets"
 )
 
@@ -51,6 +52,32 @@ func dial(ctx context.Context, _, addr string) (net.Conn, error) {
 		}
 	}
 	return nil, fmt.Errorf("%s: %w", addr, errRefused)
+}
+
+// dialWatched returns dial for connections that put a token into broken when the server ends them.
+// broken may be nil.
+func dialWatched(broken chan struct{}) func(ctx context.Context, network, addr string) (net.Conn, error) {
+	return func(ctx context.Context, network, addr string) (net.Conn, error) {
+		conn, err := dial(ctx, network, addr)
+		if err != nil || broken == nil {
+			return conn, err
+		}
+		return &watchedConn{Conn: conn, broken: broken}, nil
+	}
+}
+
+type watchedConn struct {
+	net.Conn
+	broken chan struct{}
+}
+
+// Read implements net.Conn.
+func (c *watchedConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if err != nil && !errors.Is(err, net.ErrClosed) {
+		retry.Wake(c.broken)
+	}
+	return n, err
 }
 
 // inWords is an error of the network or of TLS with what to do about it. The original stays in

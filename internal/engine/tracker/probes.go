@@ -187,6 +187,6 @@ func (t *Tracker) canBeReplaced() bool { return t.cfg.Gated && t.work.HasReplace
 
 // isDown reports whether the server has missed too many probes, and no request explains that.
 func (t *Tracker) isDown() bool {
-	excused := t.probes.blocked && t.silence() < t.workLimit()
+	excused := t.probes.blocked && t.silence() < t.workLimit() && !t.cfg.OnlyProbed
 	return t.probes.silent >= t.cfg.Looks && !excused
 }

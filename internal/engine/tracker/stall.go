@@ -184,7 +184,8 @@ func (t *Tracker) restartLimit() time.Duration {
 // stallNeedsRestart reports whether the stall has outlasted its limit. If the server can run a
 // canary, that must not have passed either.
 func (t *Tracker) stallNeedsRestart() bool {
-	if t.stall.since == 0 || t.stall.length() < t.restartLimit() || t.mayRunJob() || t.clientMayBeServed() {
+	isOver := t.stall.since > 0 && t.stall.length() >= t.restartLimit()
+	if !isOver || t.cfg.OnlyProbed || t.mayRunJob() || t.clientMayBeServed() {
 		return false
 	}
 	// A user's limit may be shorter than a canary's timeout.

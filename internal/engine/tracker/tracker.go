@@ -18,6 +18,9 @@ type Config struct {
 	SmallCache bool
 	// Gated is set if all clients use the gate.
 	Gated bool
+	// OnlyProbed is set if the user has left the server's health to its probes. Requests then excuse no
+	// probe, and a stall causes no restart.
+	OnlyProbed bool
 	// IdleIsSet is set if the user has chosen Limits.Idle, and so vouches that no unseen request holds a
 	// canary up for much longer.
 	IdleIsSet bool

@@ -219,12 +219,8 @@ var modelMutants = []Mutant{
 		What: "A model server whose status is late once counts as down: a primary that is only slow loses its lease.",
 		Changes: []Change{{
 			File: "internal/engine/adapter/view.go",
-			Old:  `		if silence > time.Duration(v.failAfter)*v.interval {`,
-			New:  `		if silence >= v.interval {`,
-		}, {
-			File: "internal/engine/adapter/view.go",
-			Old:  `		if silence <= silentAfter*v.interval && silence <= time.Duration(v.failAfter)*v.interval {`,
-			New:  `		if silence < v.interval {`,
+			Old:  `	isDown := v.silence > time.Duration(v.failAfter)*v.interval`,
+			New:  `	isDown := v.silence >= v.interval`,
 		}},
 		Guarantee: "G6",
 		Check:     FalseFailover,
