@@ -125,6 +125,7 @@ func (n *Node) openGate() error {
 			TLS:              secure,
 			Authorization:    key.Header,
 			KeyHeader:        key.HeaderName,
+			HealthPath:       in.Attach.HealthPath(in.Address),
 			Kind:             in.Attach.Kind,
 			Capacity:         in.Capacity,
 			Weight:           in.Weight,

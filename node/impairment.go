@@ -16,7 +16,7 @@ import (
 // openImpairment connects what the gates observe to elections and status.
 func (n *Node) openImpairment() {
 	n.impairment = &impairment.Monitor{
-		NodeID: n.cfg.NodeID, Group: n.machine.Group, Traffic: &n.traffic, RouteProblem: n.routes.InstanceProblem,
+		NodeID: n.cfg.NodeID, Group: n.machine.Group, RouteProblem: n.routes.InstanceProblem,
 		Holders: n.holders,
 		OtherGates: func() (ids []string) {
 			for _, g := range n.knownGates() {

@@ -61,8 +61,12 @@ type Work struct {
 	// BadAnswers counts the server's latest answers that were all empty, one repeated token, a
 	// server error or a missing model. Good answers to requests from before the first wrong text are ignored.
 	BadAnswers int
-	// LastFailed is set if the latest answer had status 500.
+	// LastFailed is set if the latest answer was a server error.
 	LastFailed bool
+	// Errors is about all of its requests, inference or not.
+	Errors ErrorRun
+	// Streaks grows with each success that follows nine others in a row.
+	Streaks uint64
 	// GoodAnswers grows with each answer of generated text that no broken server would give.
 	GoodAnswers uint64
 	// TokenTime is the time per token of its latest answers, or 0.
@@ -73,6 +77,22 @@ type Work struct {
 	// Replaceable reports whether another server of the group could take its requests. If it is
 	// nil, that is unknown.
 	Replaceable Condition
+}
+
+// ErrorRun describes a run of requests of which at least 90% have failed. The zero value means that
+// there is none.
+type ErrorRun struct {
+	// Failed of its Requests have got a server error, or an incomplete response.
+	Failed   int
+	Requests int
+	// Age is the time since the first error, and Lasted the time from that to the latest.
+	Age    time.Duration
+	Lasted time.Duration
+	// FailingClients of its Clients have had more errors than successes.
+	FailingClients int
+	Clients        int
+	// Regressed is set if a request has failed that was served before, and none has succeeded since.
+	Regressed bool
 }
 
 // HasReplacement reports whether another server of the group could take the requests.
@@ -131,6 +151,20 @@ type Suspicion struct {
 	ShouldYield bool
 	// Wrong says what is wrong with its answers. It is empty unless the server is ejected for that.
 	Wrong string
+	// Failing is what the errors of its clients show.
+	Failing Failing
+	// Streaks is Work.Streaks. The server has shown that it works whenever that grows.
+	Streaks uint64
+}
+
+// Failing describes a server that fails nearly all requests. The zero value means that it does not.
+type Failing struct {
+	// Failed, Requests and Age are those of ErrorRun.
+	Failed   int
+	Requests int
+	Age      time.Duration
+	// Blamed is set if the server is at fault, and not the requests.
+	Blamed bool
 }
 
 // Engines are the counters of each engine of a server that has several, as with data parallelism.

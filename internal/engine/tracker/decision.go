@@ -224,6 +224,8 @@ func (t *Tracker) suspicion() evidence.Suspicion {
 		PartlyIdle: t.counters.latest.Queued > 0 && t.hasIdleEngine(),
 		Slowed:     t.fault.code == condition.Slow,
 		Wrong:      t.fault.describe(),
+		Failing:    judgeErrors(t.work.Errors),
+		Streaks:    t.work.Streaks,
 
 		LongestAnswered: t.baseline.LongestAnswered,
 	}

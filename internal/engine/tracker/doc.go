@@ -24,6 +24,7 @@
 //   - stall.go, engines.go: a server, or one of its engines, that makes no progress
 //   - patience.go: how long it may, by what it has shown before
 //   - fault.go: a server that responds, but with errors, wrong answers or far too slowly
+//   - errors.go: what the errors of clients show
 //   - canary.go, sample.go: when to send our own requests, and what they prove
 //   - decision.go: the result
 //   - watchdog.go: when the parent process kills the server

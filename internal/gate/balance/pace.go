@@ -41,20 +41,19 @@ type Pace struct {
 	// Latest is the time per token of the last two samples, whichever is less. It shows a change
 	// before a median does.
 	Latest time.Duration `json:"latest_ns,omitempty"`
-	// Failing is set if its last responses were all server errors.
+	// Failing is set if its health checks find that nearly all of its requests fail.
 	Failing bool `json:"failing"`
 }
 
-// Meter measures a Pace. The caller synchronizes it.
-type Meter struct{ Events, Tokens, Failures Samples }
+// Meter measures the times of a Pace. The caller synchronizes it.
+type Meter struct{ Events, Tokens Samples }
 
 // Pace returns the result at a time.
 func (m *Meter) Pace(now time.Time) Pace {
 	return Pace{
-		Event:   m.Events.median(now),
-		Token:   m.Tokens.median(now),
-		Latest:  m.latest(now),
-		Failing: len(m.Failures.recent(now)) >= minSamples,
+		Event:  m.Events.median(now),
+		Token:  m.Tokens.median(now),
+		Latest: m.latest(now),
 	}
 }
 

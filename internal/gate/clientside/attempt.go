@@ -337,6 +337,8 @@ func (g *Gate) sideChannel(dest target, attempt *http.Request) upstream.Channel 
 	channel := g.serverSide.Channel(attempt)
 	if dest.local == nil {
 		channel.Through = g.cfg.Peers.HTTP1
+	} else {
+		channel.HealthPath = dest.local.HealthPath
 	}
 	return channel
 }

@@ -73,6 +73,8 @@ type Sender struct {
 	Placement *protocol.Placement
 	// AsFallback is set if the gate uses the local server as a fallback target.
 	AsFallback bool
+	// Check is set if it has sent protocol.HeaderCheck.
+	Check bool
 	// Examine is set if it has sent protocol.HeaderExamine.
 	Examine bool
 	// Resends is set if the gate would send the request to another server.

@@ -11,14 +11,12 @@ import (
 
 	"github.com/hastate/hastate/internal/gate/buffer"
 	"github.com/hastate/hastate/internal/gate/clientlimit"
-	"github.com/hastate/hastate/internal/gate/traffic"
 )
 
 var fingerprintSeed = maphash.MakeSeed()
 
 // Sample identifies a request and its client, to tell a failing server from bad requests.
 type Sample struct {
-	server *traffic.Server
 	client netip.Addr
 	// readOnly is set if the request changes no state, so that it should succeed if it did before.
 	readOnly bool
@@ -33,9 +31,8 @@ type Sample struct {
 
 // BeginSample sets e.Sample for a request that may reach a local server, and starts to compute the
 // request's fingerprint.
-func (e *Exchange) BeginSample(server *traffic.Server, req *http.Request) {
+func (e *Exchange) BeginSample(req *http.Request) {
 	sample := &Sample{
-		server:   server,
 		client:   clientlimit.Address(req, e.Config.TrustedProxies, e.Trusted()),
 		readOnly: e.Info.RunsModel || req.Method == http.MethodGet,
 	}
@@ -81,16 +78,23 @@ func (s *Sample) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Record adds the result of an attempt to the local server's traffic. s may be nil.
-func (s *Sample) Record(epoch uint64, failed bool) {
+// Identity says which request a Sample is of.
+type Identity struct {
+	Client netip.Addr
+	// Fingerprint is equal for equal requests that change no state. It is 0 for other requests.
+	Fingerprint uint64
+}
+
+// Identity returns that of the request, as far as it has been read. s may be nil.
+func (s *Sample) Identity() Identity {
 	if s == nil {
-		return
+		return Identity{}
 	}
-	attempt := traffic.Attempt{Epoch: epoch, Client: s.client, Failed: failed}
+	identity := Identity{Client: s.client}
 	if s.readOnly {
 		s.mu.Lock()
-		attempt.Fingerprint = s.hash.Sum64()
-		s.mu.Unlock()
+		defer s.mu.Unlock()
+		identity.Fingerprint = s.hash.Sum64()
 	}
-	s.server.Record(attempt)
+	return identity
 }

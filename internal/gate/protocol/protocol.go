@@ -40,6 +40,8 @@ const (
 	HeaderRewriteHost = "X-Ha-Rewrite-Host"
 	// HeaderWarm says that the route warms standbys.
 	HeaderWarm = "X-Ha-Warm"
+	// HeaderCheck marks a gate's own health check, which goes to the path that the server has for that.
+	HeaderCheck = "X-Ha-Check"
 	// HeaderExamine asks for an Examination of the server, for the fields in the body.
 	HeaderExamine = "X-Ha-Examine"
 )

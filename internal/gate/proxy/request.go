@@ -111,6 +111,7 @@ func senderOf(header http.Header) exchange.Sender {
 		Moved:      protocol.ReadDigest(header).Moved,
 		Prefilled:  header.Get(protocol.HeaderPrefilled),
 		Detach:     header.Get(protocol.HeaderDetach) != "",
+		Check:      header.Get(protocol.HeaderCheck) != "",
 		Examine:    header.Get(protocol.HeaderExamine) != "",
 	}
 	sender.Epoch, _ = strconv.ParseUint(header.Get(protocol.HeaderEpoch), 10, 64) // 0 without the header

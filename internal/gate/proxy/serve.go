@@ -104,8 +104,8 @@ func (g *Gate) proxyRequest(call *request, r *http.Request) {
 
 	// Sample the request as evidence of the local server's health, but only if it needs the engine:
 	// a server whose engine has failed still responds to monitoring and tokenizes.
-	if g.cfg.Traffic != nil && g.server.Server(call.Group) != nil && !call.Info.SkipsEngine {
-		call.BeginSample(g.cfg.Traffic.Server(call.Group), r)
+	if g.server.Server(call.Group) != nil && !call.Info.SkipsEngine {
+		call.BeginSample(r)
 	}
 
 	// Prepare the upload. If a step has begun to read it, it has its timeout already.

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/engine/evidence"
-	"github.com/hastate/hastate/internal/engine/kinds"
 	"github.com/hastate/hastate/internal/gate/dialect"
 	"github.com/hastate/hastate/internal/gate/exchange"
 )
@@ -59,12 +58,6 @@ func (s *Server) noteAnswer(answer evidence.Answer, asked time.Time) {
 		s.goodAnswers.Add(1)
 		s.lastText.Store(time.Now().UnixNano())
 	}
-}
-
-// noteError counts a response with status 500, or with an error event.
-func (v *Visit) noteError() {
-	hasQueue := kinds.Of(v.server.Kind).Capacity.LoadPath != ""
-	v.server.badAnswers.addError(v.attempt.Began(), hasQueue)
 }
 
 // answerReader judges the beginning of a stream, or a whole document.
@@ -132,7 +125,7 @@ func (a *answerReader) judgeEvent(event dialect.Event) {
 		a.judge(evidence.Answer{Tool: true})
 	case event.Fault && !event.Aborted:
 		a.done = true
-		a.visit.noteError()
+		a.visit.count(attemptResult{failed: true, conclusive: true})
 	case event.Finish || a.deltas >= judgedDeltas:
 		a.judge(evidence.Answer{Text: a.text})
 	}

@@ -5,29 +5,62 @@ package serverside
 import (
 	"sync"
 	"time"
+
+	"github.com/hastate/hastate/internal/engine/evidence"
+	"github.com/hastate/hastate/internal/gate/exchange"
 )
 
-// badAnswers is a server's current run of answers that a broken engine would give. It is safe for
-// concurrent use.
+// badAnswers collects a server's errors and wrong texts for the health checks, which alone judge
+// them. It is safe for concurrent use.
 type badAnswers struct {
-	mu    sync.Mutex
+	mu sync.Mutex
+	// count is evidence.Work.BadAnswers.
 	count int
-	// since is when the run's first request came. It is zero if the server may only have been full.
+	// since is when the first of those requests came. It is zero if the server may only have been full.
 	since time.Time
-	// endsInError is set if the latest response had status 500, or an error event.
+	// endsInError is set if the latest of them was an error.
 	endsInError bool
+
+	errors errorWindow
+	// epoch is the server's latest lease, and model its version, when errors was last restarted.
+	epoch uint64
+	model string
 }
 
-// addError counts the error for a request that came at asked. hasQueue is set for a server that does
-// not refuse requests when it is full.
-func (b *badAnswers) addError(asked time.Time, hasQueue bool) {
+// answeredRequest is a request whose result shows whether the server works.
+type answeredRequest struct {
+	exchange.Identity
+	// asked is when it came.
+	asked time.Time
+	// inference is set if a canary would test the same work.
+	inference bool
+	// generates is set if its text is judged too.
+	generates bool
+}
+
+// addError counts an error. hasQueue is set for a server that does not refuse requests when it is full.
+func (b *badAnswers) addError(request answeredRequest, hasQueue bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	b.errors.addError(request.Identity, time.Now())
+	if !request.inference {
+		return
+	}
 	if b.count == 0 && hasQueue {
-		b.since = asked
+		b.since = request.asked
 	}
 	b.count++
 	b.endsInError = true
+}
+
+// addSuccess counts a response without an error.
+func (b *badAnswers) addSuccess(request answeredRequest) {
+	if request.inference && !request.generates {
+		b.addGood(request.asked)
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.errors.addSuccess(request.Identity)
 }
 
 // addWrongText counts the answer to a request that came at asked.
@@ -41,8 +74,8 @@ func (b *badAnswers) addWrongText(asked time.Time) {
 	b.endsInError = false
 }
 
-// addGood ends the run, unless the answer's request came earlier. Its text may then have begun before
-// the server broke.
+// addGood ends the bad answers in a row, unless its request came before them. Its text may then have
+// begun before the server broke.
 func (b *badAnswers) addGood(asked time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -53,8 +86,30 @@ func (b *badAnswers) addGood(asked time.Time) {
 	}
 }
 
-func (b *badAnswers) read() (count int, endsInError bool) {
+// follow forgets what says nothing about the server any more: all that came before its failure, and
+// the errors of another model or an earlier lease. epoch is 0 without a lease.
+func (b *badAnswers) follow(status InstanceStatus, epoch uint64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.count, b.endsInError
+	if status.Failed || status.Model != b.model || epoch > b.epoch {
+		b.errors.restart()
+	}
+	b.epoch = max(b.epoch, epoch)
+	b.model = status.Model
+
+	if status.Failed {
+		b.count = 0
+		b.since = time.Time{}
+		b.endsInError = false
+	}
+}
+
+// addTo sets the fields of work that are about answers.
+func (b *badAnswers) addTo(work *evidence.Work, now time.Time) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	work.BadAnswers = b.count
+	work.LastFailed = b.endsInError
+	work.Errors = b.errors.read(now)
+	work.Streaks = b.errors.streaks
 }

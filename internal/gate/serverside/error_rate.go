@@ -8,8 +8,10 @@ import (
 	"regexp"
 	"sync"
 
+	"github.com/hastate/hastate/internal/engine/kinds"
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/protocol"
+	"github.com/hastate/hastate/internal/gate/upstream"
 )
 
 // Tally counts the attempts that an instance got as the primary or in a pool.
@@ -56,21 +58,22 @@ type attemptResult struct {
 	conclusive bool
 }
 
-// count adds the attempt to the server's tally. If the server is the primary and the result is
-// conclusive, it also adds it to the traffic that shows whether the primary serves its clients.
+// count adds the attempt to the server's tally, and a conclusive one to what the health checks see.
+// Only its first result counts.
 func (v *Visit) count(result attemptResult) {
+	if v.counted.Swap(true) {
+		return
+	}
 	balanced := v.placement != nil
 	epoch := v.attempt.Epoch
+	if balanced { // it has no epoch, but at the primary it counts for the current lease
+		epoch = v.server.leaseEpoch()
+	}
+	if result.conclusive && !v.request.Info.SkipsEngine {
+		v.noteResult(result.failed)
+	}
 	if !balanced && epoch == 0 {
 		return // the server was asked as a standby
-	}
-
-	// A balanced attempt has no epoch. At the primary it counts for the current lease.
-	if leaseEpoch, isPrimary := v.server.Lease(); isPrimary && balanced {
-		epoch = leaseEpoch
-	}
-	if epoch != 0 && result.conclusive {
-		v.request.Sample.Record(epoch, result.failed)
 	}
 
 	tally := &v.server.tally
@@ -80,6 +83,23 @@ func (v *Visit) count(result attemptResult) {
 	tally.Requests++
 	if result.failed {
 		tally.Failed++
+	}
+}
+
+// noteResult records whether the server has worked, for its health checks.
+func (v *Visit) noteResult(failed bool) {
+	answers := &v.server.badAnswers
+	request := answeredRequest{
+		Identity:  v.request.Sample.Identity(),
+		asked:     v.attempt.Began(),
+		inference: v.request.Info.NeedsEngine,
+		generates: v.request.Info.Generates,
+	}
+	if failed {
+		hasQueue := kinds.Of(v.server.Kind).Capacity.LoadPath != ""
+		answers.addError(request, hasQueue)
+	} else {
+		answers.addSuccess(request)
 	}
 }
 
@@ -103,7 +123,6 @@ func (v *Visit) Discarded(res *http.Response) {
 	if v == nil || v.badInput {
 		return
 	}
-	v.measure(res)
 	shedding := res.StatusCode == http.StatusServiceUnavailable
 	v.count(attemptResult{failed: true, conclusive: !shedding})
 }
@@ -122,7 +141,7 @@ func (v *Visit) Record(outcome exchange.Outcome) {
 		return
 	}
 	// Gates send a health check after each 5xx, which would halve the error rate.
-	if path := request.Info.ServerPath; path == "/health_generate" || path == "/health" {
+	if upstream.IsHealthCheck(request.Info.ServerPath) {
 		return
 	}
 	// A 5xx that the request has caused counts like a 4xx.

@@ -22,9 +22,7 @@ import (
 
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/gate/exchange"
-	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/gate/serverside"
-	"github.com/hastate/hastate/internal/gate/traffic"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
 )
 
@@ -224,13 +222,14 @@ func TestTally_GRPC(t *testing.T) {
 func TestHealthChecks_DoNotHideFailures(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const requests = 6
-		w, meter := gatetest.NewWorld(t), new(traffic.Meter)
+		w := gatetest.NewWorld(t)
 		primary := w.Add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if strings.HasSuffix(r.URL.Path, "completions") {
 				w.WriteHeader(http.StatusInternalServerError)
 			}
-		}), gatetest.InferenceGroup, func(c *proxy.Config) { c.Traffic = meter })
+		}), gatetest.InferenceGroup)
 		w.Serve(primary, 7)
+		primary.Gate.Work("default") // the health checks see the new lease
 		entry := w.Add("n2", nil, gatetest.InferenceGroup)
 		for range requests {
 			for _, path := range []string{"/v1/messages/count_tokens", "/v1/completions"} {
@@ -242,7 +241,7 @@ func TestHealthChecks_DoNotHideFailures(t *testing.T) {
 			}
 		}
 		awaitTally(t, primary, 7, serverside.Tally{Requests: requests, Failed: requests})
-		if health := meter.Server("default").Judge(7); health.Failed != requests {
+		if health := primary.Gate.Work("default").Errors; health.Failed != requests {
 			t.Errorf("the failures are not reported: %+v", health)
 		}
 	})
@@ -251,14 +250,15 @@ func TestHealthChecks_DoNotHideFailures(t *testing.T) {
 // The errors are those of llama-server b9222 and Ollama 0.24.
 func TestBadInput_DoesNotBlameTheServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, meter := gatetest.NewWorld(t), new(traffic.Meter)
+		w := gatetest.NewWorld(t)
 		primary := w.Add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			body, _ := io.ReadAll(r.Body)
 			status, _ := strconv.Atoi(r.URL.RawQuery)
 			w.WriteHeader(cmp.Or(status, http.StatusOK))
 			_, _ = w.Write(body)
-		}), func(c *proxy.Config) { c.Traffic = meter })
+		}))
 		w.Serve(primary, 7)
+		primary.Gate.Work("default") // the health checks see the new lease
 		entry := w.Add("n2", nil)
 		var want serverside.Tally
 		send := func(status int, message string) {
@@ -279,7 +279,7 @@ func TestBadInput_DoesNotBlameTheServer(t *testing.T) {
 			send(http.StatusInternalServerError, message)
 		}
 		send(http.StatusNotImplemented, "This server does not support reranking. Start it with `--reranking`")
-		if health := meter.Server("default").Judge(7); health.Failed > 0 {
+		if health := primary.Gate.Work("default").Errors; health.Failed > 0 {
 			t.Errorf("bad input is reported as failures: %+v", health)
 		}
 		want.Failed++

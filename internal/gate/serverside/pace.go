@@ -12,22 +12,13 @@ import (
 )
 
 // measure records the server's pace from a response, so that gates can tell if it is much slower
-// than its peers or keeps failing.
+// than its peers.
 func (v *Visit) measure(res *http.Response) {
-	slots := &v.server.slots
-	info := &v.request.Info
-	now := time.Now()
-	slots.mu.Lock()
-	defer slots.mu.Unlock()
-
-	// Count the failures since the last success.
-	if res.StatusCode == http.StatusInternalServerError && !v.badInput {
-		slots.meter.Failures.Add(now, 0)
-	}
 	if res.StatusCode != http.StatusOK {
 		return
 	}
-	slots.meter.Failures = nil
+	slots := &v.server.slots
+	info := &v.request.Info
 
 	// Time a stream by its events. watchAnswer times other text by its tokens. The time of any other
 	// response says more about its request than about the server.
@@ -36,7 +27,9 @@ func (v *Visit) measure(res *http.Response) {
 	}
 	// A request that generates no text takes a single batch: see adjustWindow.
 	if info.RunsModel && !info.Generates {
-		slots.singleBatch = slots.singleBatch.Add(now)
+		slots.mu.Lock()
+		defer slots.mu.Unlock()
+		slots.singleBatch = slots.singleBatch.Add(time.Now())
 	}
 }
 

@@ -35,7 +35,6 @@ func (s *Server) Work() evidence.Work {
 		// Warming counts, so that a canary that waits behind it is not taken for a failure.
 		Busy: s.warming.Busy(),
 	}
-	work.BadAnswers, work.LastFailed = s.badAnswers.read()
 
 	running := s.runningAttempts()
 	for _, attempt := range running {
@@ -50,6 +49,8 @@ func (s *Server) Work() evidence.Work {
 
 	status := s.status()
 	s.crashes.noteQueue(status)
+	s.badAnswers.follow(status, s.leaseEpoch())
+	s.badAnswers.addTo(&work, now)
 	work.Stalled = status.stalled()
 	work.ShouldYield = work.LongestWait >= heldUpAfter && s.canYield(running, now)
 
@@ -179,12 +180,8 @@ func (v *Visit) noteStatus(status int) {
 	switch {
 	case rejected && time.Since(v.attempt.Began()) >= time.Second:
 		v.server.parts.Add(1)
-	case status < http.StatusMultipleChoices && !info.Generates:
-		v.server.badAnswers.addGood(v.attempt.Began()) // generated text is judged as it passes
 	case status == http.StatusTooManyRequests, status == http.StatusServiceUnavailable:
 		v.server.refusals.Add(1)
-	case status == http.StatusInternalServerError && !v.badInput:
-		v.noteError()
 	case status == http.StatusNotFound && info.Generates: // its model's files may be gone
 		v.server.badAnswers.addWrongText(v.attempt.Began())
 	}

@@ -23,9 +23,11 @@ const (
 func (s *Server) Report() balance.Report {
 	report := s.reportWithoutPace()
 	if s != nil {
+		failing := s.status().Suspicion.Failing.Failed > 0
 		s.slots.mu.Lock()
 		defer s.slots.mu.Unlock()
 		report.Pace = s.slots.meter.Pace(time.Now())
+		report.Failing = failing
 	}
 	return report
 }

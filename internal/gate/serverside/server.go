@@ -41,6 +41,8 @@ type Instance struct {
 	// Capacity is how many requests it runs at once. If it is 0, the gate asks the server, if one
 	// of its Kind can tell.
 	Capacity int
+	// HealthPath is the path of its health URL, if the user has chosen that.
+	HealthPath string
 	// Kind is the name of its preset.
 	Kind string
 	// Weight is its relative share of conversations with BalanceSpread. The default is 1.
@@ -130,7 +132,7 @@ type Server struct {
 	parts atomic.Uint64
 	// responses counts the successful responses to any request.
 	responses atomic.Uint64
-	// badAnswers is evidence.Work.BadAnswers.
+	// badAnswers is what evidence.Work says about errors and wrong texts.
 	badAnswers badAnswers
 	// goodAnswers is evidence.Work.GoodAnswers.
 	goodAnswers atomic.Uint64
@@ -184,6 +186,14 @@ func (s *Server) Epoch(primary routing.Primary) (uint64, bool) {
 	return epoch, ok && epoch >= primary.Epoch
 }
 
+// leaseEpoch returns the lease under which the server takes new requests, or 0.
+func (s *Server) leaseEpoch() uint64 {
+	if epoch, ok := s.Lease(); ok {
+		return epoch
+	}
+	return 0
+}
+
 // AcceptsFallback reports whether the server can take a request without a lease. s may be nil.
 func (s *Server) AcceptsFallback() bool {
 	if s == nil || !s.Ready() {
@@ -220,6 +230,8 @@ func (s *Server) channel() upstream.Channel {
 		Address: s.Address,
 		Header:  http.Header{},
 		Limit:   maxResponse,
+
+		HealthPath: s.HealthPath,
 	}
 	s.authorize(channel.Header)
 	return channel

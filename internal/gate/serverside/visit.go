@@ -10,6 +10,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/hastate/hastate/internal/gate/attempts"
@@ -37,6 +38,8 @@ type Visit struct {
 	outputs uint64
 	// badInput is set if the response is a 5xx that the request has caused.
 	badInput bool
+	// counted is set once the attempt has a result.
+	counted atomic.Bool
 	// resumeWarming lets the server take warming requests again. It may be nil.
 	resumeWarming func()
 }
@@ -82,6 +85,9 @@ func (v *Visit) admit(method string) *protocol.Failure {
 // Address directs a request to the server.
 func (v *Visit) Address(req *http.Request) {
 	req.URL.Host = v.server.Address
+	if v.request.From.Check && v.server.HealthPath != "" && upstream.IsHealthCheck(req.URL.Path) {
+		req.URL.Path = v.server.HealthPath
+	}
 	if v.request.KeyName != "" { // the gate has removed the client's key
 		v.server.authorize(req.Header)
 	}

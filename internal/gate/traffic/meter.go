@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package traffic records what a gate observes: the outcomes of client requests, and whether a
-// local model server fails nearly all of them.
+// Package traffic records what a gate observes: the outcomes of client requests.
 package traffic
 
 import (
@@ -28,7 +27,6 @@ type Meter struct {
 	inFlight   map[string]uint64
 	recent     map[string]*[60]second
 	endings    map[recentEnding]*Recent
-	servers    map[string]*Server
 	load       atomic.Pointer[func() []*pb.GroupLoad]
 	appLoad    atomic.Pointer[func() []*pb.GroupLoad]
 }
@@ -183,19 +181,6 @@ func (s *second) meanFirstToken() uint64 {
 		return 0
 	}
 	return max(1, clock.Millis(s.firstTokens/time.Duration(s.timed)))
-}
-
-// Server returns the record of a group's local model server.
-func (m *Meter) Server(group string) *Server {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.servers == nil {
-		m.servers = map[string]*Server{}
-	}
-	if m.servers[group] == nil {
-		m.servers[group] = &Server{}
-	}
-	return m.servers[group]
 }
 
 // Add adds more to sum.

@@ -4,6 +4,7 @@ package upstream
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -23,6 +24,9 @@ const (
 	// RenderTimeout allows for Ollama, which loads the model to render a prompt.
 	RenderTimeout   = 30 * time.Second
 	maxGateResponse = 32 << 10
+
+	engineHealthPath = "/health_generate"
+	healthPath       = "/health"
 )
 
 // Channel sends a gate's own requests to a server or to another gate.
@@ -33,6 +37,8 @@ type Channel struct {
 	Header  http.Header
 	// Limit bounds a response's body.
 	Limit int64
+	// HealthPath replaces the usual paths of a health check, if it is set.
+	HealthPath string
 	// Checks merges concurrent health checks.
 	Checks *singleflight.Group
 }
@@ -117,7 +123,7 @@ func (c Channel) Get(ctx context.Context, path string) (int, []byte, error) {
 // a token.
 func (c Channel) Health(ctx context.Context) int {
 	shared := c.Checks.DoChan(c.Address+" "+c.Header.Get(protocol.HeaderGroup), func() (any, error) {
-		return c.CheckHealth(context.WithoutCancel(ctx)), nil // it has a timeout
+		return c.checkHealth(context.WithoutCancel(ctx)), nil // it has a timeout
 	})
 	select {
 	case result := <-shared:
@@ -128,11 +134,17 @@ func (c Channel) Health(ctx context.Context) int {
 	}
 }
 
-// CheckHealth is Health without sharing.
-func (c Channel) CheckHealth(ctx context.Context) int {
-	status, _, err := c.Get(ctx, "/health_generate")
-	if err == nil && status != http.StatusOK && status != http.StatusServiceUnavailable {
-		status, _, err = c.Get(ctx, "/health")
+// IsHealthCheck reports whether Channel.Health asks other gates for a path.
+func IsHealthCheck(path string) bool { return path == engineHealthPath || path == healthPath }
+
+// checkHealth is Health without sharing.
+func (c Channel) checkHealth(ctx context.Context) int {
+	c.Header = c.Header.Clone()
+	c.Header.Set(protocol.HeaderCheck, "1")
+	status, _, err := c.Get(ctx, cmp.Or(c.HealthPath, engineHealthPath))
+	isConclusive := status == http.StatusOK || status == http.StatusServiceUnavailable
+	if err == nil && !isConclusive && c.HealthPath == "" {
+		status, _, err = c.Get(ctx, healthPath)
 	}
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):

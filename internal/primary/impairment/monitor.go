@@ -2,6 +2,7 @@
 
 // Package impairment finds local instances that pass their health checks but do not serve clients:
 // gates cannot reach them, they fail nearly all requests, they stall, or their answers are wrong.
+// Package tracker judges all but the first.
 // The findings go into the node's canvass response, which elections, status and /standby share.
 package impairment
 
@@ -17,7 +18,6 @@ import (
 
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/gate/traffic"
 	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/holder"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -31,8 +31,7 @@ const (
 	// settleTime is how long a fault must last before it leads to a decision.
 	settleTime = 3 * time.Second
 	// quarantine is how long a standby stays impaired after it failed requests as the primary.
-	quarantine                    = 10 * time.Minute
-	canaryTimeout, canaryInterval = 2 * time.Second, 5 * time.Second
+	quarantine = 10 * time.Minute
 )
 
 // Monitor watches the instances of one node. All exported fields are required.
@@ -41,7 +40,6 @@ type Monitor struct {
 	// Holders are those of the local instances, by group.
 	Holders map[string]*holder.Holder
 	Group   func(name string) (*pb.Group, bool)
-	Traffic *traffic.Meter
 	// OtherGates returns the other nodes that have a gate and respond.
 	OtherGates func() []string
 	// RouteProblem says why the local gate cannot connect to a group's instance, or is empty.
@@ -59,6 +57,16 @@ type Monitor struct {
 	mu sync.Mutex
 	// unreachable has when each node last reported that it cannot connect to this node's gate.
 	unreachable map[string]time.Time
+	// records has how each instance has done as a primary, by group.
+	records map[string]record
+}
+
+// record is what elections need to know about an instance's past.
+type record struct {
+	// blamedAt is when it was last blamed for errors as the primary, or zero if it has worked since.
+	blamedAt time.Time
+	// servedIn is the latest epoch in which it has shown that it works.
+	servedIn uint64
 }
 
 // GateReachable records whether another node's gate can connect to this node's.
@@ -92,56 +100,82 @@ func (m *Monitor) gateProblem() string {
 
 // finding is the condition of one instance. cause is 0 if nothing keeps it from serving.
 type finding struct {
-	traffic.Health
-	cause   pb.OutageCause
-	why     string
+	cause pb.OutageCause
+	why   string
+	// age is for how long that has certainly been so.
+	age time.Duration
+	// failing describes the errors of a primary, even if its requests may be at fault.
 	failing string
+	// blamed is set if the server is.
+	blamed bool
+	// onlySlow is set if it still serves its clients.
+	onlySlow bool
 }
 
-func (m *Monitor) examine(group string, epoch uint64) finding {
-	f := finding{Health: m.Traffic.Server(group).Judge(epoch)}
-	if f.Failed > 0 {
-		f.failing = fmt.Sprintf("its model server failed %d of the last %d requests", f.Failed, f.Requests)
+func (m *Monitor) examine(group string, isPrimary bool) finding {
+	var f finding
+	status := m.status(group)
+	suspicion := status.Suspicion
+	if failing := suspicion.Failing; isPrimary && failing.Failed > 0 {
+		f.failing = fmt.Sprintf("its model server failed %d of the last %d requests", failing.Failed, failing.Requests)
+		f.blamed = failing.Blamed
 	}
-	f.why = cmp.Or(m.RouteProblem(group), m.gateProblem())
-	if f.why != "" {
+
+	f.cause = pb.OutageCause_OUTAGE_CAUSE_REQUESTS_FAILING
+	switch unreachable := cmp.Or(m.RouteProblem(group), m.gateProblem()); {
+	case unreachable != "":
 		f.cause = pb.OutageCause_OUTAGE_CAUSE_UNREACHABLE
-	} else if f.AtFault {
-		f.cause = pb.OutageCause_OUTAGE_CAUSE_REQUESTS_FAILING
+		f.why = unreachable
+	case f.blamed:
 		f.why = f.failing
-	} else if why := m.suspicion(group); why != "" {
-		f.cause = pb.OutageCause_OUTAGE_CAUSE_REQUESTS_FAILING
-		f.why = why
+		f.age = suspicion.Failing.Age
+	case suspicion.Wrong != "":
+		f.why = status.Reason
+		f.onlySlow = suspicion.Slowed
+	case suspicion.ShouldYield:
+		f.why = "its engine makes no progress"
+		f.age = settleTime
+	default:
+		f.cause = 0
 	}
 	return f
 }
 
-// suspicion returns why the health checks want a group's instance not to be the primary, or "".
-func (m *Monitor) suspicion(group string) string {
-	h := m.Holders[group]
-	if h == nil {
-		return ""
+// status returns what the health checks say about a group's instance.
+func (m *Monitor) status(group string) holder.Status {
+	if h := m.Holders[group]; h != nil {
+		return h.Status().Status
 	}
-	switch status := h.Status().Status; {
-	case status.Suspicion.Wrong != "":
-		return status.Reason
-	case status.Suspicion.ShouldYield:
-		return "its engine makes no progress"
+	return holder.Status{}
+}
+
+func (m *Monitor) recordOf(group string) record {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.records[group]
+}
+
+func (m *Monitor) setRecord(group string, r record) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.records == nil {
+		m.records = map[string]record{}
 	}
-	return ""
+	m.records[group] = r
 }
 
 // Describe adds the findings to a canvass response. It does no I/O.
 func (m *Monitor) Describe(group string, r *peerpb.CanvassResponse) {
 	g, _ := m.Group(group)
-	f := m.examine(group, g.GetEpoch())
+	f := m.examine(group, g.GetHolder() == m.NodeID)
+	past := m.recordOf(group)
 	r.Impaired = f.why
 	r.Failing = f.failing
-	r.FailedBefore = !f.Blamed.IsZero()
-	r.HasServed = f.HasServed
+	r.FailedBefore = f.blamed || !past.blamedAt.IsZero()
+	r.HasServed = past.servedIn != 0 && past.servedIn == g.GetEpoch()
 	switch {
 	case f.why != "" || cmp.Or(g.GetHolder(), g.GetLastHolder()) == m.NodeID:
-	case time.Since(f.Blamed) < quarantine:
+	case time.Since(past.blamedAt) < quarantine:
 		r.Impaired = "its model server failed nearly all requests as the primary: restart it, or name it with --to"
 	case m.lagging.Load():
 		r.Impaired = m.Stale() // the node may have recovered since the last check
@@ -152,10 +186,16 @@ func (m *Monitor) Describe(group string, r *peerpb.CanvassResponse) {
 type watch struct {
 	digest   string
 	restarts int
-	// impaired is when the primary was first found impaired.
+	streaks  uint64
+	term
+}
+
+// term is what Run remembers while an instance is the primary.
+type term struct {
+	// began is when it was first seen in that role.
+	began time.Time
+	// impaired is when it was first found impaired.
 	impaired time.Time
-	// canary is when it last got a canary request.
-	canary time.Time
 	// outage is the epoch for which the availability record may have an open outage, or 0.
 	outage   uint64
 	recorded bool
@@ -181,43 +221,36 @@ func (m *Monitor) Run(ctx context.Context) error {
 }
 
 func (m *Monitor) check(ctx context.Context, group string, w *watch) {
-	now := m.Holders[group].Status()
-	if now.Restarts != w.restarts || now.Status.Stopped || now.Status.Model.GetDigest() != w.digest {
-		w.digest = now.Status.Model.GetDigest()
-		w.restarts = now.Restarts
-		m.Traffic.Server(group).Reset()
-	}
 	g, _ := m.Group(group)
-	if g.GetHolder() != m.NodeID || g.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING {
-		*w = watch{digest: w.digest, restarts: w.restarts}
+	isPrimary := g.GetHolder() == m.NodeID && g.GetPhase() == pb.GroupPhase_GROUP_PHASE_SERVING
+	f := m.examine(group, isPrimary)
+	m.updateRecord(group, g.GetEpoch(), f, w)
+	if !isPrimary {
+		w.term = term{}
 		return
 	}
-	f := m.examine(group, g.GetEpoch())
-	if f.Failed > 0 && !f.AtFault && time.Since(w.canary) >= canaryInterval {
-		w.canary = time.Now()
-		m.runCanary(ctx, group)
+	if w.began.IsZero() {
+		w.began = time.Now()
+		f.age = 0 // the health checks may not have heard of the new lease yet
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, checkInterval)
 	defer cancel()
 	report := &pb.ReportService{Group: group, Epoch: g.GetEpoch(), Cause: f.cause}
-	switch {
-	case f.cause == 0:
-		w.impaired = (time.Time{})
+	if f.cause == 0 {
+		w.impaired = time.Time{}
 		w.recorded = false
 		if w.outage != 0 && m.Record(ctx, report) {
 			w.outage = 0
 		}
 		return
-	case f.AtFault:
-		w.impaired = f.Since
-	case now.Status.Suspicion.ShouldYield && w.impaired.IsZero():
-		w.impaired = time.Now().Add(-settleTime) // a stall has lasted that long already
-	case w.impaired.IsZero():
-		w.impaired = time.Now()
+	}
+
+	if since := time.Now().Add(-f.age); w.impaired.IsZero() || since.Before(w.impaired) {
+		w.impaired = since
 	}
 	if ago := time.Since(w.impaired); ago >= settleTime {
-		stillServes := now.Status.Suspicion.Slowed && !f.AtFault
-		if !stillServes && (!w.recorded || w.outage != g.GetEpoch()) {
+		if !f.onlySlow && (!w.recorded || w.outage != g.GetEpoch()) {
 			report.AgoMs = clock.Millis(ago)
 			w.outage = g.GetEpoch()
 			w.recorded = m.Record(ctx, report)
@@ -226,13 +259,25 @@ func (m *Monitor) check(ctx context.Context, group string, w *watch) {
 	}
 }
 
-// runCanary asks the server for work that is known to be valid. A server that is only slow or
-// busy is not blamed.
-func (m *Monitor) runCanary(ctx context.Context, group string) {
-	began := time.Now()
-	limit := uint32(canaryTimeout / time.Millisecond)
-	r := m.Holders[group].Canvass(ctx, &peerpb.CanvassRequest{ProbeMs: limit, CanaryMs: limit})
-	if r.GetState() == pb.InstanceState_INSTANCE_STATE_DOWN && r.GetLoad() == 0 && time.Since(began) < canaryTimeout {
-		m.Traffic.Server(group).CanaryFailed()
+// updateRecord notes blame. A restart, another model and a streak of successes each clear that.
+func (m *Monitor) updateRecord(group string, epoch uint64, f finding, w *watch) {
+	now := m.Holders[group].Status()
+	digest := now.Status.Model.GetDigest()
+	streaks := now.Status.Suspicion.Streaks
+	past := m.recordOf(group)
+
+	if streaks > w.streaks {
+		past = record{servedIn: epoch}
 	}
+	if now.Restarts != w.restarts || now.Status.Stopped || digest != w.digest {
+		past.blamedAt = time.Time{}
+	}
+	if f.blamed {
+		past.blamedAt = time.Now()
+	}
+
+	m.setRecord(group, past)
+	w.digest = digest
+	w.restarts = now.Restarts
+	w.streaks = max(w.streaks, streaks)
 }

@@ -7,7 +7,6 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/hastate/hastate/internal/gate/traffic"
 	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -18,7 +17,7 @@ func TestDescribe_StaleStandbyIsEligibleAsSoonAsItRecovers(t *testing.T) {
 		var stale atomic.Pointer[string]
 		stale.Store(new("stalled"))
 		m := &Monitor{
-			NodeID: "n2", Traffic: new(traffic.Meter),
+			NodeID:       "n2",
 			Group:        func(string) (*pb.Group, bool) { return &pb.Group{Holder: "n1"}, true },
 			OtherGates:   func() []string { return nil },
 			RouteProblem: func(string) string { return "" },
