@@ -75,8 +75,14 @@ func TestHealthStoppedEngine(t *testing.T) {
 		}
 		eachAPI(t, "Ollama", startOllamaFleet, ollamaStreams)
 	})
+	t.Run("llamacpp", func(t *testing.T) {
+		if *llamaServerPath == "" {
+			t.Skip("it needs llama.cpp: use make test-health")
+		}
+		eachAPI(t, "llama.cpp", startLlamaFleet)
+	})
 	_ = w.Flush() // it is in memory
-	t.Logf("the goal is a pause of at most 10 s:\n%s", &table)
+	t.Logf("the goal is a pause of 2 s, or 6 s without counters:\n%s", &table)
 }
 
 // startScriptedFleet starts vLLM or SGLang. The engine holds the chat after its fourth word.
@@ -134,6 +140,27 @@ func startOllamaFleet(t *testing.T) stoppableFleet {
 		interval:   time.Second,
 		serverWord: "ollama serve",
 		engine:     func(host string) int { return serverPid(t, host, ollamaRunner) },
+		whole:      func(s timedStream) bool { return s.tokens == tokens },
+	}
+}
+
+// startLlamaFleet starts llama-server with a model that writes until its token limit. Its engine has no
+// process of its own, so the whole server is stopped.
+func startLlamaFleet(t *testing.T) stoppableFleet {
+	const tokens = 4000
+	weights := filepath.Join(t.TempDir(), "tiny.gguf")
+	if err := os.WriteFile(weights, gguf.Tiny(1), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	command := []string{*llamaServerPath, "-m", weights, "--threads", "1", "-c", "8192", "--metrics", "--offline"}
+	f := startUpFleet(t, object{"preset": "llamacpp", "model": realModel, "command": command}, nil)
+	return stoppableFleet{
+		upFleet:    f,
+		prompt:     "Once upon a time",
+		tokens:     tokens,
+		interval:   time.Second,
+		serverWord: weights,
+		engine:     func(host string) int { return serverPid(t, host, weights) },
 		whole:      func(s timedStream) bool { return s.tokens == tokens },
 	}
 }

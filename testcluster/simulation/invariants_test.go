@@ -20,12 +20,13 @@ const (
 	tooManyCopies       = "a request runs three times at once"
 	abandonedWork       = "work goes on after its client has left"
 	keyLimitExceeded    = "a key exceeds its limit"
+	badVersionPasses    = "a bad version passes its bake time"
 	sharedGPU           = "two servers are awake on a GPU"
 )
 
 var invariants = []string{
 	wrongContent, failedWithoutFault, failedBesideHealthy, lastServerWithheld, needlessKill,
-	tooManyCrashes, tooManyCopies, abandonedWork, keyLimitExceeded, sharedGPU,
+	tooManyCrashes, tooManyCopies, abandonedWork, keyLimitExceeded, badVersionPasses, sharedGPU,
 }
 
 // noticeTime is how long after a change everybody should know of it.

@@ -32,6 +32,8 @@ type access interface {
 	reload(server int)
 	setQuorum(present bool)
 	withdraw(server int) (restore func())
+	// rejectsVersion reports whether a server's new version is found bad within its bake time.
+	rejectsVersion(server int) bool
 	// hangLimit is how long a server may hang until the run itself restarts it.
 	hangLimit() time.Duration
 	// servesOtherGroup reports whether a spare of otherGroup serves.
@@ -165,15 +167,12 @@ func (r *run) inject(f fault, a access) {
 		r.sleepUntil(f.at + f.length)
 		a.setQuorum(true)
 	case rollout:
-		for i, e := range r.engines {
-			e.change(func() { e.draining = true })
-			restore := a.withdraw(i)
-			e.change(func() { e.version = "m:v2" })
-			e.restart(r.engine.restart)
-			e.change(func() { e.draining = false })
-			restore()
+		for server := range r.engines {
+			r.changeVersion(server, "m:v2", defect{}, a)
 			r.sleepUntil(r.now() + 3*s)
 		}
+	case badRollout:
+		r.rollOutBadVersion(f.server, a)
 	}
 }
 

@@ -184,6 +184,8 @@ const (
 	slowSpell, reloaded, rollout = "is short of cache", "is reloaded", "starts a rollout"
 	lostQuorum                   = "loses the quorum"
 
+	badRollout = "gets a version that returns 500"
+
 	hangRank = "has one hung engine of several"
 	freeze   = "is frozen"
 

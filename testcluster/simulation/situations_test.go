@@ -289,7 +289,11 @@ func drawReload(sc *scenario, d dice, f fault) {
 func drawRollout(sc *scenario, d dice, f fault) {
 	sc.engine.restart = 4 * s
 	sc.drawClients(d)
-	sc.plant(f, rollout)
+	kind := inTurn(sc, rollout, badRollout)
+	if kind == badRollout {
+		sc.addSteady(d, time.Minute, job{tokens: 16, stream: d.chance(50)})
+	}
+	sc.plant(f, kind)
 }
 
 func drawLostQuorum(sc *scenario, d dice, f fault) {
