@@ -293,11 +293,13 @@ func Reserve(servers []Server) (largest string, left int, ok bool) {
 	if len(servers) < 2 || !capacitiesKnown(servers) {
 		return "", 0, false
 	}
+	// A long prompt makes requests queue for a moment, and the capacity then looks small.
+	usual := func(s Server) int { return max(s.Capacity, s.PeakRunning) }
 	for _, s := range servers {
-		left += s.Capacity
+		left += usual(s)
 	}
-	s := slices.MaxFunc(servers, func(a, b Server) int { return a.Capacity - b.Capacity })
-	return s.Node, left - s.Capacity, true
+	s := slices.MaxFunc(servers, func(a, b Server) int { return usual(a) - usual(b) })
+	return s.Node, left - usual(s), true
 }
 
 // Index returns the position of a node among the servers, or -1.

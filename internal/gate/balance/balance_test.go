@@ -129,6 +129,13 @@ func TestEven_AvoidsADoubtfulServerWhileAnotherHasLittleToDo(t *testing.T) {
 	}
 }
 
+func TestReserve_IgnoresAMomentaryQueue(t *testing.T) {
+	servers := three(Report{Capacity: 4, PeakRunning: 16}, Report{Capacity: 32}, Report{Capacity: 8, PeakRunning: 2})
+	if largest, left, ok := Reserve(servers); !ok || largest != servers[1].Node || left != 24 {
+		t.Errorf("without %s, %d are left (%v)", largest, left, ok)
+	}
+}
+
 func TestMarkDegraded(t *testing.T) {
 	fast, slow, failing := Report{
 		Pace: Pace{Event: 20 * time.Millisecond},
