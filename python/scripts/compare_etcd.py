@@ -16,6 +16,9 @@ import tempfile
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from typing import Any
+from unittest import mock
+
+from google.protobuf import descriptor_pool
 
 import hastate
 
@@ -127,7 +130,9 @@ def hastate_blocking(sessions: hastate.Sessions) -> Jobs:
 
 
 async def with_aetcd(host: str, port: int) -> Jobs:
-    client = importlib.import_module("aetcd").Client(host, port)
+    # Two of the packages define etcd's messages, which one pool of descriptors cannot hold.
+    with mock.patch.object(descriptor_pool, "Default", return_value=descriptor_pool.DescriptorPool()):
+        client = importlib.import_module("aetcd").Client(host, port)
     tx, lease = client.transactions, await client.lease(3600)
 
     def put(key: str, value: bytes) -> Any:

@@ -47,3 +47,13 @@ test-agents: $(AGENTS_PYTHON) ## the Python OpenAI Agents SDK converses while th
 
 bench-conversations: ## 200 conversations grow to 2 MB each: append latency, memory, and no lost lease
 	go test -count=1 -tags process -run '^TestConversationLoad$$' -v ./testcluster/process -args -conversations 200
+
+.PHONY: test-follow
+test-follow: export PATH := $(TOOLS)/nodejs/bin:$(PATH)
+
+$(TOOLS)/grpcurl-1.9.3/bin/grpcurl:
+	MAMBA_ROOT_PREFIX=$(TOOLS)/mamba micromamba create --quiet --yes --prefix $(TOOLS)/grpcurl-1.9.3 --override-channels --channel conda-forge grpcurl=1.9.3
+
+test-follow: $(CLIENTS)/node_modules/.package-lock.json $(TOOLS)/grpcurl-1.9.3/bin/grpcurl ## the manual's Node.js and grpcurl examples follow the primary while its node freezes
+	go test -count=1 -tags process -run '^TestClientsFollowPrimary$$' ./testcluster/process \
+		-args -nodejs "$$(command -v node)" -grpcurl $(TOOLS)/grpcurl-1.9.3/bin/grpcurl

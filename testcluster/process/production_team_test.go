@@ -27,11 +27,8 @@ models:
   chat: {preset: vllm, command: /opt/vllm serve /srv}
 `
 	notesModel = `  notes:
-    preset: grpc
-    command: >-
-      /opt/notes -address 127.0.0.1:{port} -target 127.0.0.1:{port2}
-      -nodes 10.0.0.1:7001,10.0.0.2:7001,10.0.0.3:7001 -certs {certs}
-    single_primary: true
+    preset: stateful
+    command: /opt/notes
     paths: [POST:/notes/*]
 `
 	serverProcesses = "pgrep -f '^/opt/(fakeengine|notes)'"

@@ -95,11 +95,23 @@ func TestRecipesUpgrade(t *testing.T) {
 		"one-model-across-hosts": chat("big"),
 		"python-model":           `/predict '{"input": 21}'`,
 		"stateful-go-server":     "/notes/ann text=one",
+		"stateful-python-server": "'/notes/ann?text=one' {}",
 	}
+	// That release has no preset for a stateful server, passes it nothing, and gives it no version.
+	inLastRelease := strings.NewReplacer("preset: stateful\n", `preset: grpc
+    single_primary: true
+    env:
+      HASTATE_LISTEN: 127.0.0.1:{port2}
+      HASTATE_ADDRESS: 127.0.0.1:{port}
+      HASTATE_ENDPOINTS: 10.0.0.1:7001,10.0.0.2:7001,10.0.0.3:7001
+      HASTATE_TLS_CA: "{certs}/ca.pem"
+      HASTATE_TLS_CERT: "{certs}/notes.pem"
+      HASTATE_TLS_KEY: "{certs}/notes.key"
+`, "    version: notes:v1\n", "", "/opt/notes/{version}", "/opt/notes/v1")
 	forEachRecipe(t, *previousPackage, func(s *site, name string, r recipe) {
 		const startGate = "hanode gate prod/app-gate\n"
 		install, _, _ := strings.Cut(r.script, startGate)
-		install = strings.ReplaceAll(install, "hastate_*_linux_amd64.deb", "/srv/first.deb")
+		install = strings.ReplaceAll(inLastRelease.Replace(install), "hastate_*_linux_amd64.deb", "/srv/first.deb")
 		script := read(s.t, "testdata/reader.sh") + read(s.t, "testdata/recipes/upgrade_under_load.sh") +
 			install + startGate + "upgrade_under_load " + cmp.Or(requests[name], chat("chat"))
 		recipe{output: []string{"no request of … failed"}}.check(s.t, s.follow(script))
@@ -120,6 +132,10 @@ func forEachRecipe(t *testing.T, deb string, test func(s *site, name string, r r
 	ownBinds := map[string]func(*testing.T) []string{
 		"litellm":               litellmPrerequisites,
 		"more-models-than-gpus": ollamaPrerequisites,
+		"stateful-python-server": func(t *testing.T) []string {
+			return []string{pythonPrefix(t) + ":/opt/venv", pythonSource(t) + "/hastate:/opt/notes/v1/hastate",
+				pythonSource(t) + "/hastate:/opt/notes/v2/hastate"}
+		},
 		"one-model-across-hosts": func(t *testing.T) []string {
 			return []string{fakeVLLM(t) + ":/opt/vllm/bin/vllm", readableDir(t) + ":/srv/big"}
 		},
@@ -257,6 +273,23 @@ func pythonPrefix(t *testing.T) string {
 func TestTryIt_Python(t *testing.T) {
 	r := trySection(t, "own-server.md")
 	r.check(t, followLocally(t, memdir.New(t), `PATH=$PATH:$VENV/bin`+"\n"+r.script, "VENV="+pythonPrefix(t)))
+}
+
+// TestTryIt_PythonServer also freezes the primary, which must not write or respond when it wakes.
+func TestTryIt_PythonServer(t *testing.T) {
+	r := trySection(t, "python-server.md")
+	r.output = append(r.output, `["one","two","three","four"]`, "the frozen primary has not written")
+	script := "PATH=$PATH:$VENV/bin\n" + r.script + read(t, "testdata/freeze_notes.sh")
+	r.check(t, followLocally(t, memdir.New(t), script, "VENV="+pythonPrefix(t), "PYTHONPATH="+pythonSource(t)))
+}
+
+// pythonSource returns the directory that has the package hastate.
+func pythonSource(t *testing.T) string {
+	dir, err := filepath.Abs("../../python/src")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return dir
 }
 
 func TestTryIt_Go(t *testing.T) {

@@ -43,6 +43,7 @@ server:
   pullPolicy: IfNotPresent
   # An entry of instances in hanode.yaml: kind (see hactl preset list), target, standby, and so on.
   # For example: {kind: sglang, target: "http://127.0.0.1:30000"}
+  # A stateful Go or Python server: {kind: grpc, target: "127.0.0.1:9101", address: "127.0.0.1:8000"}
   instance: {}
   # Time between SIGTERM and SIGKILL for the server. The pod's grace period follows from it.
   stopTimeoutSeconds: 10
