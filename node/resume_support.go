@@ -90,7 +90,7 @@ func explainResumeSupport(
 	explained.Detail += "; a chat stream may fail if its server is lost after the text has begun"
 
 	// A server that renders no chat prompts gets no warning, because it may serve only embeddings.
-	if support.GetDetail() == prefill.DoesNotContinue {
+	if strings.HasPrefix(support.GetDetail(), prefill.DoesNotContinue) {
 		warnings = append(warnings, fmt.Sprintf("a chat stream of group %s fails if its server on %s is lost "+
 			"after the text has begun, unless it has temperature 0 or a seed: use a chat template that "+
 			"continues an assistant message, or set gate.buffer_text to deliver such responses in one piece",

@@ -24,7 +24,8 @@ const (
 	// output on a server that is verified to do so, or replays as Same does. It never delays
 	// output.
 	Auto Mode = "auto"
-	// Always is Auto, and holds back output that could not be continued.
+	// Always is Auto, and also continues tool calls. It holds back output that could not be
+	// continued.
 	Always Mode = "always"
 	// Same never continues. With temperature 0 or a seed, the next server generates the whole
 	// response again, and the part that the client has must match.

@@ -143,6 +143,7 @@ func (s applicationScene) play(t *testing.T, c *initCluster, relays map[scripted
 			runs[i] = a.run(t, dir, c, s.idle)
 		})
 	}
+	afterCut := new(relayPlan)
 	if s.cut != "" {
 		defer keepStepping(t, c.servers)() // the first application may wait for seconds at its cut
 		stalled := func() int64 { return plans[c.servers[0]].stalled.Load() + plans[c.servers[1]].stalled.Load() }
@@ -151,7 +152,7 @@ func (s applicationScene) play(t *testing.T, c *initCluster, relays map[scripted
 			t.Errorf("%d of %d applications reached the cut", stalled(), len(runs))
 		}
 		for _, relay := range relays {
-			relay.plan.Store(nil)
+			relay.plan.Store(afterCut)
 		}
 		for h, plan := range plans {
 			if plan.stalled.Load() > 0 {
@@ -164,6 +165,11 @@ func (s applicationScene) play(t *testing.T, c *initCluster, relays map[scripted
 		}
 	}
 	running.Wait()
+
+	// The gate continues a call only from what its client has.
+	if continued := afterCut.continuedCalls.Load(); strings.HasPrefix(s.cut, "arg") && continued != int64(len(runs)) {
+		t.Errorf("%d of %d applications got their call live", continued, len(runs))
+	}
 	return runs
 }
 

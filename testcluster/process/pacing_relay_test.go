@@ -36,6 +36,8 @@ type relayPlan struct {
 	stalled atomic.Int64
 	// argumentDelay precedes each word of a tool call's arguments.
 	argumentDelay time.Duration
+	// continuedCalls counts the streams that begin inside those arguments.
+	continuedCalls atomic.Int64
 }
 
 func newPacingRelay(t *testing.T, upstream string) *pacingRelay {
@@ -111,6 +113,9 @@ func (s *pacedStream) next() error {
 	s.atCut = s.plan.cut != "" && strings.Contains(text, s.plan.cut)
 	for _, word := range argumentWord.FindAllString(text, -1) {
 		if !s.seen[word] { // closing events repeat the arguments
+			if len(s.seen) == 0 && word != "arg1" {
+				s.plan.continuedCalls.Add(1)
+			}
 			s.seen[word] = true
 			select {
 			case <-time.After(s.plan.argumentDelay):

@@ -4,6 +4,8 @@
 The keywords and responses are those of gguf.Scripted and gguf.Agent, so the same clients run on every server. Like a
 model, the script continues a response that ends the prompt, and otherwise starts over.
 
+A message that ends with "#dictate CALLS" makes the tool calls in that JSON list.
+
 A prompt with "hold TAG at WORD" pauses its request after WORD for as long as the file $SCRIPT_DIR/hold exists.
 The engine then appends "TAG PID" to $SCRIPT_DIR/held.
 """
@@ -12,7 +14,7 @@ import json
 import os
 import random
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from tokenizers import Tokenizer
@@ -29,12 +31,21 @@ def passage(word: str) -> str:
     return " ".join(f"{random.choice((word, word.upper()))}{n}" for n in range(1, WORDS + 1))
 
 
-def tool_call(name: str, arguments: dict[str, str]) -> str:
-    return f"<tool_call>\n{json.dumps({'name': name, 'arguments': arguments})}\n</tool_call>"
+def tool_call(name: str, arguments: Mapping[str, object], *, tagged: bool = False) -> str:
+    """Returns a call in the syntax of Qwen3, or with tagged arguments in that of Qwen3.6."""
+    if not tagged:
+        return f"<tool_call>\n{json.dumps({'name': name, 'arguments': arguments}, ensure_ascii=False)}\n</tool_call>"
+    values = {key: value if isinstance(value, str) else json.dumps(value) for key, value in arguments.items()}
+    parameters = "".join(f"<parameter={key}>\n{value}\n</parameter>\n" for key, value in values.items())
+    return f"<tool_call>\n<function={name}>\n{parameters}</function>\n</tool_call>"
 
 
 def compose(prompt: str) -> tuple[str, str]:
     """Returns the reasoning and the answer that the keywords in the prompt select."""
+    if dictated := re.search(r"#dictate (.*?)<\|im_end", prompt):
+        tagged = "<function=" in prompt
+        calls = [tool_call(call["name"], call["arguments"], tagged=tagged) for call in json.loads(dictated[1])]
+        return ("thought1", "\n".join(["intro1", *calls])) if "#reason" in prompt else ("", "\n".join(calls))
     if shell := re.search(r'"name": "(Bash|bash|exec_command|run_shell_command)"', prompt):
         if "<tool_response>" in prompt:
             return "", passage("text")

@@ -66,6 +66,8 @@ type Support struct {
 	// OtherPrompt is set by a caller that has to convert its request to chat, if that changes the
 	// prompt.
 	OtherPrompt bool
+	// Calls is set by a caller that has run ProbeCalls. Gates do not exchange it.
+	Calls CallSyntax `json:"-"`
 }
 
 // DoesNotContinue describes a server that renders chat prompts, but always starts a new message.
@@ -99,10 +101,7 @@ const sampleText, sampleReasoning, sampleSpace = "Sample reply", "Sample thought
 // affect rendering. An error means that the result is not known yet.
 func Probe(post Post, fields string) (Support, error) {
 	const text, reasoning, space = sampleText, sampleReasoning, sampleSpace
-	p := prober{post: post, fields: object{}}
-	for key, value := range gjson.Parse(fields).ForEach {
-		p.fields[key.Str] = json.RawMessage(value.Raw)
-	}
+	p := newProber(post, fields)
 	for server := LlamaCpp; server <= Ollama; server++ {
 		prompt := p.render(server, sample{}, message("", text))
 		if server == VLLM && p.status != http.StatusNotFound {
@@ -143,6 +142,14 @@ type prober struct {
 	// status is that of the latest response.
 	status int
 	err    error
+}
+
+func newProber(post Post, fields string) *prober {
+	p := &prober{post: post, fields: object{}}
+	for key, value := range gjson.Parse(fields).ForEach {
+		p.fields[key.Str] = json.RawMessage(value.Raw)
+	}
+	return p
 }
 
 func message(reasoning, text string) object {

@@ -6,7 +6,22 @@ import (
 	"encoding/json"
 	"maps"
 	"strings"
+
+	"github.com/tidwall/gjson"
 )
+
+// renderTokens has vLLM or SGLang tokenize a chat request, and returns its response from /detokenize.
+func (p *prober) renderTokens(request object) gjson.Result {
+	tokens := p.call("/tokenize", request).Get("tokens")
+	if !tokens.Get("0").Exists() {
+		return gjson.Result{}
+	}
+	return p.call("/detokenize", object{
+		"model":               request["model"],
+		"tokens":              json.RawMessage(tokens.Raw),
+		"skip_special_tokens": false,
+	})
+}
 
 // probeTokenizer checks vLLM and SGLang, which render a prompt by tokenizing it.
 func (p *prober) probeTokenizer() Support {
@@ -16,15 +31,7 @@ func (p *prober) probeTokenizer() Support {
 		request := withoutFlags(p.fields)
 		maps.Copy(request, flags)
 		c.addTo(request, VLLM, assistant)
-		tokens := p.call("/tokenize", request).Get("tokens")
-		if !tokens.Get("0").Exists() {
-			return ""
-		}
-		rendered := p.call("/detokenize", object{
-			"model":               request["model"],
-			"tokens":              json.RawMessage(tokens.Raw),
-			"skip_special_tokens": false,
-		})
+		rendered := p.renderTokens(request)
 		if rendered.Get("text").Exists() {
 			s.Server = SGLang
 		} else if rendered.Get("prompt").Exists() {

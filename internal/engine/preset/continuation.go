@@ -81,7 +81,8 @@ func checkResume(ctx context.Context, kind string, s Server, look Look) (*pb.Res
 	if err != nil {
 		return nil, err
 	}
-	return &pb.ResumeSupport{Model: model, Verified: support.Text, Detail: support.String()}, nil
+	detail := support.String() + "; " + support.Calls.String()
+	return &pb.ResumeSupport{Model: model, Verified: support.Text, Detail: detail}, nil
 }
 
 // servesEmbeddings reports whether a server was started for embeddings or reranking. It may still
@@ -113,5 +114,9 @@ func (c *client) probePrefill(ctx context.Context, kind kinds.Kind, fields map[s
 		}
 		return a.status, a.body, nil
 	}
-	return prefill.Probe(prefill.RenderOnly(post, kind), string(encoded))
+	support, err := prefill.Probe(prefill.RenderOnly(post, kind), string(encoded))
+	if err == nil {
+		support.Calls, err = prefill.ProbeCalls(post, string(encoded), support)
+	}
+	return support, err
 }

@@ -8,13 +8,14 @@ import (
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/engine/kinds"
 	"github.com/hastate/hastate/internal/gate/clientside/capability"
+	"github.com/hastate/hastate/internal/gate/dialect"
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/upstream"
 )
 
 // probeSubject describes the server at dest for a probe of what it can continue. fields are those of
 // the request's fields that the probe must include.
-func (g *Gate) probeSubject(call *call, dest target, fields string) capability.Subject {
+func (g *Gate) probeSubject(call *call, dest target, request *dialect.Request, fields string) capability.Subject {
 	node := dest.name(g.cfg.Node)
 	kind := g.cfg.Cluster.Kind(call.Group)
 	if dest.local != nil {
@@ -28,6 +29,7 @@ func (g *Gate) probeSubject(call *call, dest target, fields string) capability.S
 		Epoch:     dest.epoch,
 		Remote:    dest.local == nil,
 		Fields:    fields,
+		Calls:     call.Resume == resume.Always && request.Tools,
 		NoWarning: call.Resume == resume.Always, // the warning would advise that mode
 	}
 }

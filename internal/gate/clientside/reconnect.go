@@ -265,7 +265,7 @@ func (r *resumable) prepare(dest target, req *http.Request) *protocol.Failure {
 	if fields := r.splicer.ProbeFields(); fields != "" && r.splicer.Delivered() {
 		// A server that has responded to a second attempt may take no further requests by now.
 		responded := call.prefetched != nil && r.nextProbe != nil
-		subject := gate.probeSubject(call, dest, fields)
+		subject := gate.probeSubject(call, dest, r.request, fields)
 		if !responded || !r.nextProbe.Examines(subject) {
 			r.nextProbe = gate.probes.Recent(subject, func() upstream.Channel { return gate.sideChannel(dest, req) })
 		}

@@ -173,7 +173,7 @@ func (r *resumable) attach(dest target, res *http.Response) {
 	if fields == "" {
 		return // the result would not matter for this request
 	}
-	subject := gate.probeSubject(call, dest, fields)
+	subject := gate.probeSubject(call, dest, r.request, fields)
 	r.probe = gate.probes.Forecast(subject, func() upstream.Channel { return gate.sideChannel(dest, req) })
 
 	// Use the result of an expired probe meanwhile, so that text does not wait for the renewal.

@@ -55,9 +55,10 @@ func decodeChat(data gjson.Result, e *Event) {
 		case name == "tool_calls" && value.IsArray():
 			for i, call := range value.Array() {
 				e.Tool = true
-				for _, field := range []string{".name", ".arguments"} {
+				e.Function = call.Get("function").IsObject()
+				for _, field := range []string{nameSuffix, argumentsSuffix} {
 					e.add(
-						"tool_calls."+call.Get("index").Raw+field,
+						callTrack+call.Get("index").Raw+field,
 						path+"tool_calls."+strconv.Itoa(i)+".function"+field,
 						call.Get("function"+field),
 					)

@@ -182,13 +182,20 @@ func (w *chunkWriter) KeepAlive(_ Prefix, opening string) string {
 	// delta.
 	choice := gjson.Get(w.latest, "choices.0")
 	member := w.empty
-	if choice.Get("delta.tool_calls.0").Exists() || choice.Get("delta.refusal").Str != "" {
+	switch call := w.latestCall(); {
+	case choice.Get("delta.refusal").Str != "":
 		return ""
-	}
-	if choice.Get("delta.content").Type == gjson.String {
+	case call.Exists():
+		member = callDelta(call.Int(), object{"function": object{arguments: ""}})
+	case choice.Get("delta.content").Type == gjson.String:
 		member = `"delta":{"content":""}`
 	}
 	return dataEvent(replace(chunkLike(w.first, member), "choices.0.index", choice.Get("index").Raw))
+}
+
+// latestCall returns the index of the tool call with which the client's latest chunk ends, if any.
+func (w *chunkWriter) latestCall() gjson.Result {
+	return gjson.Get(w.latest, "choices.0.delta.tool_calls.@reverse.0.index")
 }
 
 // chunkLike returns an OpenAI chunk of the same response as another, with one member in its choice.

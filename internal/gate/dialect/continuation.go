@@ -42,6 +42,8 @@ type Continuation struct {
 	// generate again.
 	Replay bool
 
+	// raw is set if the response has the rest of a tool call as text.
+	raw bool
 	// stops is set together with Reasoning.
 	stops reasoningStops
 }
@@ -103,9 +105,12 @@ func (r *Request) Continuation(p Prefix, probed prefill.Support, post prefill.Po
 		c.Body = []byte(body)
 	} else {
 		p.inline = p.Reasoning == "" && !r.continuesFinal(probed) && r.isInline(p.Text, probed, post)
-		if r.usesTags(probed) {
+		switch {
+		case len(p.Calls) > 0:
+			c, err = r.continueCalls(p, probed, post)
+		case r.usesTags(probed):
 			c, err = r.extendWithTags(p, probed, post)
-		} else {
+		default:
 			c, err = r.extendConversation(p, probed, post)
 		}
 	}
@@ -291,24 +296,19 @@ func (r *Request) fromTokens(raw, reasoning string, s prefill.Support, post pref
 	// vLLM returns its whole prompt as output if that ends in half a character, and takes this
 	// character for one.
 	raw = strings.TrimRight(raw, string(unicode.ReplacementChar))
-	output, err := call(post, "/tokenize", encode(object{
-		"model":              gjson.Get(chat, "model").Value(),
-		"prompt":             raw,
-		"add_special_tokens": false,
-	}))
+	tokens, count, err := appendTokens(prompt, raw, chat, post)
 	if err != nil {
 		return c, err
 	}
 	c.Via = Completions
 	c.Reasoning = reasoning
-	c.Tokens = int(output.Get("count").Int())
+	c.Tokens = count
 	limit := int(prompt.Get("max_model_len").Int() - prompt.Get("count").Int()) // the default would be 16
 	limit = min(limit, cmp.Or(r.limit, limit)) - c.Tokens
 	if limit <= 0 {
 		return c, nil
 	}
-	body := set(without(chat, chatOnly), "prompt",
-		push(prompt.Get("tokens").Raw, strings.Trim(output.Get("tokens").Raw, "[]")))
+	body := set(without(chat, chatOnly), "prompt", tokens)
 	body = set(body, "stream_options", `{"include_usage":true,"continuous_usage_stats":true}`)
 	if reasoning != "" {
 		body, err = c.stopAtTag(body, strings.TrimSpace(s.Close), post)
@@ -318,6 +318,18 @@ func (r *Request) fromTokens(raw, reasoning string, s prefill.Support, post pref
 	}
 	c.Body = []byte(set(body, "max_tokens", strconv.Itoa(limit)))
 	return c, nil
+}
+
+// appendTokens returns the list of the tokens of a chat request's prompt and of raw output, and how
+// many the output has. prompt is a response from /tokenize.
+func appendTokens(prompt gjson.Result, raw, chat string, post prefill.Post) (list string, added int, err error) {
+	output, err := call(post, "/tokenize", encode(object{
+		"model":              gjson.Get(chat, "model").Value(),
+		"prompt":             raw,
+		"add_special_tokens": false,
+	}))
+	list = push(prompt.Get("tokens").Raw, strings.Trim(output.Get("tokens").Raw, "[]"))
+	return list, int(output.Get("count").Int()), err
 }
 
 // sameAsChat returns a chat request for which the server renders as many tokens as for the client's

@@ -12,6 +12,7 @@ import (
 
 	"github.com/tidwall/gjson"
 
+	"github.com/hastate/hastate/internal/engine/prefill"
 	"github.com/hastate/hastate/internal/gate/jsonscan"
 )
 
@@ -66,7 +67,7 @@ func (f Framing) Data(event []byte) (start, end int) {
 	return start, end
 }
 
-// The tracks that can be continued. A Delta on any other track can only be replayed.
+// The tracks of text. Each tool call has two more, and a Delta on any other can only be replayed.
 const (
 	Text      = "text"
 	Reasoning = "reasoning"
@@ -80,6 +81,30 @@ type Delta struct {
 	Path string
 }
 
+// A tool call's tracks are callTrack, the server's key for the call, and a suffix.
+const callTrack, nameSuffix, argumentsSuffix = "tool_calls.", ".name", ".arguments"
+
+// IsCallName reports whether the delta is the name of a tool call, and so begins one.
+func (d Delta) IsCallName() bool {
+	return strings.HasPrefix(d.Track, callTrack) && strings.HasSuffix(d.Track, nameSuffix)
+}
+
+// IsArguments reports whether the delta adds to the arguments of a tool call.
+func (d Delta) IsArguments() bool {
+	return strings.HasPrefix(d.Track, callTrack) && strings.HasSuffix(d.Track, argumentsSuffix)
+}
+
+// ArgumentsTrack returns the track of the arguments that follow a call's name.
+func (d Delta) ArgumentsTrack() string {
+	return strings.TrimSuffix(d.Track, nameSuffix) + argumentsSuffix
+}
+
+// callID returns the ID of the call that the delta begins. data is that of its event.
+func (d Delta) callID(data string) string {
+	owner := strings.TrimSuffix(strings.TrimSuffix(d.Path, "name"), "function.")
+	return cmp.Or(gjson.Get(data, owner+"call_id").Str, gjson.Get(data, owner+"id").Str)
+}
+
 // Event is the meaning of one event of a stream.
 type Event struct {
 	// Type is the event's type, in APIs that have one.
@@ -88,6 +113,8 @@ type Event struct {
 	Deltas []Delta
 	// Tool is set if the event is part of a tool call.
 	Tool bool
+	// Function is set if that call has only a name and JSON arguments, which arrive as Deltas.
+	Function bool
 	// Opaque is set for output that another server can neither continue nor replay.
 	Opaque *Obstacle
 	// ReplayOnly is set if the event reveals a server that cannot continue the request.
@@ -113,6 +140,13 @@ type Event struct {
 	Error   string
 	Fault   bool
 	Aborted bool
+}
+
+// ClearToolObstacle is for a caller that follows the calls of Function events itself.
+func (e *Event) ClearToolObstacle() {
+	if e.Opaque == toolSent {
+		e.Opaque = nil
+	}
 }
 
 // Decode interprets the data of an event.
@@ -199,6 +233,10 @@ var (
 type Prefix struct {
 	Reasoning string
 	Text      string
+	// Calls follow the text. The last one may be unfinished.
+	Calls []prefill.Call
+	// Unusable is set once a continuation of those calls has been unusable.
+	Unusable bool
 	// Answering is set if the reasoning has ended, although there may be no text yet.
 	Answering bool
 	// Stepped is set once a separate request has finished the reasoning.
@@ -220,7 +258,7 @@ type Writer interface {
 	// Write takes an event for the client. It returns framed events to send first, and the event's
 	// data, or "" to drop it. It changes nothing before the first Switch.
 	Write(e *Event, data string) (before, after string)
-	// Switch announces another server's events. The client's last event was a delta.
+	// Switch announces another server's events. The client's last event had output.
 	Switch(p Prefix)
 	// NeedsInputTokens reports whether Close would use Prefix.InputTokens.
 	NeedsInputTokens(finished bool) bool

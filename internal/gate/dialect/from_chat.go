@@ -68,13 +68,10 @@ func (c *Converter) Convert(e *Event, data string) string {
 			if !c.afterCall {
 				events.WriteString(c.out.delta(Text, d.Text))
 			}
-		case strings.HasSuffix(d.Track, ".name"):
+		case d.IsCallName():
 			c.afterCall = true
-			events.WriteString(c.out.call(
-				gjson.Get(data, strings.TrimSuffix(d.Path, "function.name")+"id").Str,
-				d.Text,
-			))
-		case strings.HasSuffix(d.Track, ".arguments"):
+			events.WriteString(c.out.call(d.callID(data), d.Text))
+		case d.IsArguments():
 			events.WriteString(c.out.delta(arguments, d.Text))
 		}
 	}
@@ -95,22 +92,38 @@ func (c *Converter) Convert(e *Event, data string) string {
 	return events.String()
 }
 
-// chunkEmitter serves only vLLM's completions, which have no tool calls.
 type chunkEmitter struct {
 	first     string
 	owesUsage bool
+	// index is that of the latest call.
+	index int64
 }
 
-func (w *chunkWriter) emitter() emitter { return chunkEmitter{w.first, w.owesUsage} }
+func (w *chunkWriter) emitter() emitter {
+	return &chunkEmitter{first: w.first, owesUsage: w.owesUsage, index: w.latestCall().Int()}
+}
 
-func (c chunkEmitter) delta(track, text string) string {
+func (c *chunkEmitter) delta(track, text string) string {
+	if track == arguments {
+		return dataEvent(chunkLike(c.first, callDelta(c.index, object{"function": object{arguments: text}})))
+	}
 	return dataEvent(chunkLike(c.first,
 		`"delta":`+encode(object{map[string]string{Reasoning: "reasoning", Text: "content"}[track]: text})))
 }
 
-func (chunkEmitter) call(string, string) string { return "" }
+func (c *chunkEmitter) call(id, name string) string {
+	c.index++
+	call := object{"id": id, "type": "function", "function": object{"name": name, arguments: ""}}
+	return dataEvent(chunkLike(c.first, callDelta(c.index, call)))
+}
 
-func (c chunkEmitter) end(reason, stop string, usage gjson.Result) string {
+// callDelta returns the member of a choice with a part of a tool call.
+func callDelta(index int64, call object) string {
+	call["index"] = index
+	return `"delta":` + encode(object{"tool_calls": []object{call}})
+}
+
+func (c *chunkEmitter) end(reason, stop string, usage gjson.Result) string {
 	finish := `"delta":{}`
 	if stop != "" {
 		finish += `,"stop_reason":` + encode(stop)
@@ -129,7 +142,12 @@ type messagesEmitter struct {
 	index int
 }
 
-func (*messagesWriter) emitter() emitter { return new(messagesEmitter) }
+func (w *messagesWriter) emitter() emitter {
+	if w.hasCall {
+		return &messagesEmitter{track: arguments, index: len(w.blocks) - 1}
+	}
+	return new(messagesEmitter)
+}
 
 func (m *messagesEmitter) start(track string, block object) string {
 	events := m.stop()
@@ -181,6 +199,8 @@ func (m *messagesEmitter) end(reason, stop string, usage gjson.Result) string {
 type responsesEmitter struct {
 	response      string
 	reasoningType string
+	// numbered is set if the client's events have sequence numbers.
+	numbered bool
 	// item is the open item, or nil. Its text is the arguments of a call.
 	item *outputItem
 }
@@ -192,12 +212,21 @@ func (w *responsesWriter) emitter() emitter {
 			e.reasoningType = cmp.Or(item.deltaType, e.reasoningType)
 		}
 	}
+	e.numbered = gjson.Get(w.last, "sequence_number").Exists()
+	if w.hasCall {
+		call := *w.items[len(w.items)-1]
+		call.text = slices.Clone(call.text)
+		call.deltaType = argumentsDelta
+		e.item = &call
+	}
 	return e
 }
 
 // event leaves the numbering to the Writer.
-func (*responsesEmitter) event(kind string, fields object) string {
-	fields["sequence_number"] = 0
+func (r *responsesEmitter) event(kind string, fields object) string {
+	if r.numbered {
+		fields["sequence_number"] = 0
+	}
 	return typedEvent(kind, fields)
 }
 
@@ -223,20 +252,10 @@ func (r *responsesEmitter) start(prefix, deltaType string, item object) string {
 func (r *responsesEmitter) stop(status string) string {
 	item := r.item
 	r.item = nil
-	switch {
-	case item == nil:
+	if item == nil {
 		return ""
-	case item.kind != "function_call":
-		return item.finish(status, r.event)
 	}
-	done := json.RawMessage(replace(replace(item.raw, arguments, encode(string(item.text))), "status", encode(status)))
-	return r.event("response.function_call_arguments.done", object{
-		"item_id":      item.id,
-		"output_index": 0,
-		"name":         gjson.Get(item.raw, "name").Str,
-		arguments:      string(item.text),
-	}) +
-		r.event("response.output_item.done", object{"output_index": 0, "item": done})
+	return item.finish(status, r.event)
 }
 
 func (r *responsesEmitter) delta(track, text string) (events string) {
@@ -251,7 +270,7 @@ func (r *responsesEmitter) delta(track, text string) (events string) {
 			"summary": []object{},
 			"content": []object{},
 		})
-	case track == arguments && open != "function_call":
+	case track == arguments && open != functionCall:
 		return ""
 	case track == Text && open != "message":
 		events = r.start("msg_", "response.output_text.delta", object{
@@ -272,8 +291,8 @@ func (r *responsesEmitter) delta(track, text string) (events string) {
 }
 
 func (r *responsesEmitter) call(id, name string) string {
-	return r.start("fc_", "response.function_call_arguments.delta", object{
-		"type":    "function_call",
+	return r.start("fc_", argumentsDelta, object{
+		"type":    functionCall,
 		"call_id": id,
 		"name":    name,
 		arguments: "",

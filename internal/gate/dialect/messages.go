@@ -71,6 +71,8 @@ func decodeMessages(data gjson.Result, e *Event) {
 		if kind := block.Get("type").Str; kind == "tool_use" {
 			e.Tool = true
 			e.Opaque = toolSent
+			e.Function = len(block.Get("input").Map()) == 0
+			e.add(callTrack+data.Get("index").Raw+nameSuffix, "content_block.name", block.Get("name"))
 		} else if kind != "text" && kind != "thinking" || block.Get(kind).Str != "" {
 			e.Opaque = unknownEvent
 		}
@@ -86,6 +88,8 @@ func decodeMessages(data gjson.Result, e *Event) {
 		case "input_json_delta":
 			e.Tool = true
 			e.Opaque = toolSent
+			e.Function = true
+			e.add(callTrack+data.Get("index").Raw+argumentsSuffix, "delta.partial_json", delta.Get("partial_json"))
 		default:
 			e.Opaque = unknownEvent
 		}
@@ -113,6 +117,8 @@ type messagesWriter struct {
 	blocks   []contentBlock
 	switched bool
 	tokens   int
+	// hasCall is set from the first tool call on. No later block continues an earlier one.
+	hasCall bool
 }
 
 type contentBlock struct {
@@ -130,12 +136,19 @@ func (w *messagesWriter) Switch(p Prefix) {
 	for i := range w.blocks {
 		w.blocks[i].source = unclaimed
 	}
+	if last := len(w.blocks) - 1; len(p.Calls) > 0 && last >= 0 {
+		w.blocks[last].source = int64(last) // the emitter continues the call under this index
+	}
 }
 
 func (w *messagesWriter) Write(e *Event, data string) (before, after string) {
 	switch {
 	case e.Type == "content_block_start":
 		return w.start(e, data)
+	case e.Type == "content_block_stop" && w.switched && w.hasCall:
+		// llama.cpp leaves all blocks open until the end. Some agents order them by their ends.
+		after = w.inBlock(e, data)
+		return w.stopUnclaimed(), after
 	case e.Type == "content_block_stop", w.switched && e.Type == "content_block_delta":
 		return "", w.inBlock(e, data)
 	case w.switched && e.Type == "message_start":
@@ -152,7 +165,8 @@ func (w *messagesWriter) Write(e *Event, data string) (before, after string) {
 func (w *messagesWriter) start(e *Event, data string) (before, after string) {
 	kind := gjson.Get(data, "content_block.type").Str
 	source := gjson.Get(data, "index").Int()
-	if i := slices.IndexFunc(w.blocks, func(b contentBlock) bool { return b.kind == kind }); i >= 0 {
+	w.hasCall = w.hasCall || e.Tool
+	if i := slices.IndexFunc(w.blocks, func(b contentBlock) bool { return b.kind == kind }); i >= 0 && !w.hasCall {
 		if w.blocks[i].source == unclaimed {
 			w.blocks[i].source = source
 			return "", ""

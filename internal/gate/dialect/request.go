@@ -52,6 +52,8 @@ type Request struct {
 	final  finalMessage
 	// oneChoice is set for the result of Choices.
 	oneChoice bool
+	// oneCall is set if the client allows no parallel tool calls.
+	oneCall bool
 	// wantsUsage is set if the client asked for a usage chunk.
 	wantsUsage bool
 	// input is the part of Body that has the input.
@@ -109,6 +111,7 @@ func (d *Dialect) parse(body []byte, oneChoice bool) *Request {
 		}
 	}
 	choice := r.values["tool_choice"]
+	r.oneCall = r.values["parallel_tool_calls"].Type == gjson.False || choice.Get("disable_parallel_tool_use").Bool()
 	kind := cmp.Or(choice.Str, choice.Get("type").Str)
 	r.constrainIf(choice.Type != gjson.Null && kind != "auto" && kind != "none", "tool_choice")
 	for _, first := range jsonscan.Members(r.input) {

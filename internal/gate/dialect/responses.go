@@ -148,9 +148,18 @@ func decodeResponses(data gjson.Result, e *Event) {
 		if item := data.Get("item.type").Str; item != "message" && item != "reasoning" {
 			e.Tool = true
 			e.Opaque = toolSent
+			e.Function = item == "function_call" && data.Get("item.namespace").Str == ""
 		}
-	case "function_call_arguments.delta", "function_call_arguments.done", "custom_tool_call_input.delta",
-		"custom_tool_call_input.done":
+		if e.Function && kind == "output_item.added" {
+			e.Function = data.Get("item.arguments").Str == ""
+			e.add(callTrack+itemID(data.Raw)+nameSuffix, "item.name", data.Get("item.name"))
+		}
+	case "function_call_arguments.delta", "function_call_arguments.done":
+		e.Tool = true
+		e.Opaque = toolSent
+		e.Function = true
+		e.add(callTrack+data.Get("item_id").Str+argumentsSuffix, "delta", data.Get("delta"))
+	case "custom_tool_call_input.delta", "custom_tool_call_input.done":
 		e.Tool = true
 		e.Opaque = toolSent
 	case "completed", "incomplete":

@@ -24,6 +24,8 @@ type responsesWriter struct {
 	items    []*outputItem
 	switched bool
 	tokens   int
+	// hasCall is set from the first tool call on. No later item continues an earlier one.
+	hasCall bool
 	// renumbers is set from the first Switch or KeepAlive on. sequence is then the latest number.
 	renumbers bool
 	sequence  int64
@@ -45,6 +47,9 @@ type outputItem struct {
 	source string
 }
 
+// functionCall is the kind of a tool call's item, and argumentsDelta the type of its delta events.
+const functionCall, argumentsDelta = "function_call", "response.function_call_arguments.delta"
+
 var responsesUsage = usagePaths{
 	"response.usage.input_tokens",
 	"response.usage.output_tokens",
@@ -55,10 +60,18 @@ func (w *responsesWriter) Switch(p Prefix) {
 	w.renumber()
 	w.switched = true
 	w.tokens = p.Tokens
+	calls := p.Calls
 	for _, item := range w.items {
 		item.inherited = true
 		item.source = ""
 		item.text = item.textIn(p)
+		if item.kind == functionCall && len(calls) > 0 {
+			item.text = []byte(calls[0].Arguments)
+			calls = calls[1:]
+		}
+	}
+	if last := len(w.items) - 1; len(p.Calls) > 0 && last >= 0 {
+		w.items[last].source = w.items[last].id // the emitter continues the call under this ID
 	}
 }
 
@@ -125,6 +138,10 @@ func (w *responsesWriter) Write(e *Event, data string) (before, after string) {
 		data = w.sameResponse(data)
 	case e.Type == "response.output_item.added":
 		before, data = w.add(e, data)
+	case e.Type == "response.function_call_arguments.done" && w.switched:
+		// llama.cpp leaves all items open until the end. Some agents order them by their ends.
+		before = w.finishInherited(false)
+		data = w.inItem(e, data)
 	case w.switched || !e.Filler || len(w.items) == 0 || w.items[len(w.items)-1].deltaType == "":
 		data = w.inItem(e, data)
 	}
@@ -149,7 +166,7 @@ func (w *responsesWriter) find(e *Event, data string) *outputItem {
 		kind = "message"
 	}
 	i := slices.IndexFunc(w.items, func(item *outputItem) bool { return item.source == source })
-	if i < 0 {
+	if i < 0 && (!w.hasCall || e.Type != "response.output_item.added") {
 		i = slices.IndexFunc(w.items, func(item *outputItem) bool {
 			return item.inherited && item.source == "" && item.kind == kind
 		})
@@ -166,13 +183,14 @@ func itemID(data string) string {
 }
 
 func (w *responsesWriter) add(e *Event, data string) (before, after string) {
+	w.hasCall = w.hasCall || e.Tool
 	if item := w.find(e, data); item != nil && item.inherited {
 		return "", ""
 	}
 	raw := gjson.Get(data, "item")
 	id := itemID(data)
 	item := &outputItem{kind: raw.Get("type").Str, id: id, source: id, index: len(w.items), raw: raw.Raw, open: true}
-	if slices.ContainsFunc(w.items, func(other *outputItem) bool { return other.kind == item.kind }) {
+	if !w.hasCall && slices.ContainsFunc(w.items, func(other *outputItem) bool { return other.kind == item.kind }) {
 		e.Opaque = cmp.Or(e.Opaque, severalParts)
 	}
 	w.items = append(w.items, item)
@@ -260,8 +278,25 @@ func (item *outputItem) withText() string {
 	return set(item.raw, strings.TrimSuffix(item.indexName(), "_index"), encode([]object{item.part()}))
 }
 
-// finish returns the events that end a message or reasoning, each framed by event.
+// finishCall is finish for a tool call.
+func (item *outputItem) finishCall(status string, event func(kind string, fields object) string) string {
+	item.open = false
+	item.raw = replace(set(item.raw, arguments, encode(string(item.text))), "status", encode(status))
+	events := event("response.function_call_arguments.done", object{
+		"item_id":      item.id,
+		"output_index": item.index,
+		"name":         gjson.Get(item.raw, "name").Str,
+		arguments:      string(item.text),
+	})
+	return events +
+		event("response.output_item.done", object{"output_index": item.index, "item": json.RawMessage(item.raw)})
+}
+
+// finish returns the events that end an item, each framed by event.
 func (item *outputItem) finish(status string, event func(kind string, fields object) string) (events string) {
+	if item.kind == functionCall {
+		return item.finishCall(status, event)
+	}
 	if kind, ok := strings.CutSuffix(item.deltaType, ".delta"); ok {
 		events = event(kind+".done", object{
 			"item_id":        item.id,

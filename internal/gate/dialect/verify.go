@@ -104,9 +104,8 @@ func textOfEnds(model gjson.Result, a, b []string, post prefill.Post) (first, se
 // has reports whether the addition ends with the output. It ignores white space, which templates
 // put around their tags, and which some tokenizers do not restore.
 func (a *addition) has(p Prefix) bool {
-	squeeze := func(text string) string { return strings.Join(strings.Fields(text), "") }
-	tags, found := strings.CutSuffix(squeeze(a.text), squeeze(p.Text))
-	return found && strings.Contains(tags, squeeze(p.Reasoning)) && (tags == "" || !p.inline)
+	tags, found := strings.CutSuffix(prefill.Squeeze(a.text), prefill.Squeeze(p.Text))
+	return found && strings.Contains(tags, prefill.Squeeze(p.Reasoning)) && (tags == "" || !p.inline)
 }
 
 // counter returns the number of tokens in a text, or 0 if the server does not tell.
@@ -197,6 +196,10 @@ func (r *Request) isInline(text string, s prefill.Support, post prefill.Post) bo
 	}
 	return false
 }
+
+// IsParseError reports whether a server's error says that the model's output does not follow the
+// template's syntax.
+func IsParseError(message string) bool { return strings.HasPrefix(message, "Failed to parse input") }
 
 // IsContextError reports whether a server's error says that the prompt leaves no room in the
 // context.

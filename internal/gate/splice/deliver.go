@@ -131,6 +131,10 @@ func (s *Stream) record(e *event) {
 			// Ollama sends a whole call in one event, which countTokens may take for one token.
 			s.tokens += len(delta.Text) / bytesPerToken
 		}
+		if e.followed && (delta.IsCallName() || delta.IsArguments()) {
+			s.recordCall(delta)
+			continue
+		}
 
 		recorded := s.tracks[delta.Track]
 		if recorded == nil {
@@ -157,7 +161,7 @@ func (s *Stream) KeepAlive() string {
 
 	// The writer gets the client's text if all of that is recorded.
 	prefix := dialect.Prefix{Partial: true}
-	if !s.released && s.delivered.opaque == nil {
+	if !s.released && s.delivered.opaque == nil && !s.delivered.hasCalls {
 		prefix = s.prefix()
 	}
 	return cmp.Or(s.writer.KeepAlive(prefix, s.firstEvent), s.request.KeepAlive())

@@ -30,7 +30,7 @@
 // output, and the last word may wait too. So when a server is lost, the client has either nothing,
 // or a stream that ends with a delta, or all of the output. With [Policy.Hold], output that could
 // not be continued also waits, until the response has finished. [Policy.StreamText] exempts plain
-// text from that.
+// text from that. With Policy.Hold, a tool call can be continued too, in steps of its own.
 //
 // # Three endings
 //
@@ -48,6 +48,7 @@
 //   - stream.go has the state, and shape.go the summary of output on which decisions are based.
 //   - receive.go takes a server's events, and decoder.go decodes them.
 //   - hold.go decides which events wait, and tail.go does so for the last word.
+//   - calls.go follows tool calls, and takes the events that continue them.
 //   - deliver.go writes events for the client and records their output.
 //   - end.go handles the end of a server's stream.
 //   - recovery.go reports what the response could survive, and next.go builds the next request.

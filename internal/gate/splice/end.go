@@ -115,7 +115,8 @@ func (s *Stream) EndsIfFull(message string) bool {
 		return hasCurrentChoice && s.choices[s.currentChoice].EndsIfFull(message)
 	}
 	refusedContinuation := s.server.prefilledTokens > 0 && !s.server.contributed
-	full := refusedContinuation && dialect.IsContextError(message)
+	// Closing the response would also end a tool call that is not whole.
+	full := refusedContinuation && dialect.IsContextError(message) && !s.delivered.hasCalls
 	if full {
 		s.truncated = true
 	}

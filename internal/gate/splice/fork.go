@@ -11,6 +11,7 @@ func (s *Stream) Fork() *Stream {
 	fork := *s
 	fork.writer = s.request.NewWriter(s.request)
 	fork.out = nil
+	fork.calls = slices.Clone(s.calls) // their arguments only grow, so the bytes can be shared
 
 	fork.tracks = make(map[string]*track, len(s.tracks))
 	for name, recorded := range s.tracks {

@@ -133,6 +133,9 @@ func (s *Stream) Buffered() *dialect.Obstacle {
 // Kept returns how many bytes are recorded or held.
 func (s *Stream) Kept() int {
 	kept := s.recordedBytes + s.server.heldBytes + eventOverhead*len(s.server.held)
+	if converter := s.server.callConverter; converter != nil {
+		kept += converter.Kept()
+	}
 	for _, choice := range s.choices {
 		kept += choice.Kept()
 	}
@@ -147,6 +150,7 @@ func (s *Stream) release(reason string) {
 	obstacle := &dialect.Obstacle{Cause: dialect.CauseLimit, Detail: reason}
 	s.released = true
 	s.recordedBytes = 0
+	s.calls = nil
 	s.delivered.replayOnly = obstacle
 
 	// The hashes still allow a replay, with two exceptions: events that pass through are not

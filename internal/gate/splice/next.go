@@ -68,7 +68,7 @@ func (s *Stream) discardServer() {
 	if s.delivered.hasText && s.server.received.hasTool {
 		s.owesTool = true
 	}
-	s.server = server{resumes: s.delivered.hasOutput, received: s.delivered}
+	s.server = server{resumes: s.delivered.hasOutput, received: s.delivered, call: s.inheritedCall()}
 	s.retried = true
 	for _, choice := range s.choices {
 		choice.discardServer()
@@ -88,7 +88,7 @@ func (s *Stream) prepareContinuation(post prefill.Post) ([]byte, error) {
 	// If the chat template would drop trailing white space, leave it out of the input, and expect
 	// the server to generate it again.
 	droppedSpace := ""
-	if s.delivered.endsInSpace && !s.keepsSpace() {
+	if s.delivered.endsInSpace && !s.keepsSpace() && !s.delivered.hasCalls {
 		input.Text = trimTrailingSpace(output.Text)
 
 		// Text that is only white space leaves nothing to continue, unless the input can end with
@@ -108,6 +108,9 @@ func (s *Stream) prepareContinuation(post prefill.Post) ([]byte, error) {
 	continuation, err := s.request.Continuation(input, s.support, post)
 	if err != nil {
 		return nil, err
+	}
+	if s.delivered.hasCalls && len(continuation.Body) == 0 {
+		return nil, limitReached
 	}
 	if continuation.Replay {
 		return s.prepareReplay(output), nil
@@ -131,11 +134,15 @@ func (s *Stream) prepareContinuation(post prefill.Post) ([]byte, error) {
 	s.server.prefilledTokens = continuation.Tokens
 	s.server.pastReasoning = input.Answering
 	s.server.path = continuation.Path()
-	s.server.converter = dialect.NewConverter(continuation, s.writer)
 	s.server.stopLag = continuation.StopLag
 
 	output.Tokens = continuation.Tokens
 	s.writer.Switch(output)
+	if s.delivered.hasCalls {
+		s.server.callConverter = s.request.NewCallConverter(continuation, output, s.support, s.writer)
+	} else {
+		s.server.converter = dialect.NewConverter(continuation, s.writer)
+	}
 	return continuation.Body, nil
 }
 

@@ -6,6 +6,8 @@ import (
 	"bytes"
 	"cmp"
 	"fmt"
+
+	"github.com/hastate/hastate/internal/gate/dialect"
 )
 
 // maxOutSlack is how much capacity Stream.out may keep beyond twice the size of the current event.
@@ -68,6 +70,8 @@ func (s *Stream) receive(framed []byte) error {
 			s.server.countEvent = bytes.Clone(framed)
 		}
 		return nil
+	case s.server.callConverter != nil:
+		return s.convertCalls(string(framed[start:end]))
 	case s.server.converter != nil:
 		return s.convert(string(framed[start:end]))
 	}
@@ -78,27 +82,11 @@ func (s *Stream) receive(framed []byte) error {
 func (s *Stream) convert(data string) error {
 	converter := s.server.converter
 	decoded := converter.Via.Decode(data)
-
-	// Errors and unknown output cannot be converted, so they end this server's stream.
-	switch {
-	case decoded.Error != "" && s.EndsIfFull(decoded.Error):
-		return ErrNextStep // the context is full, and End closes the response
-	case decoded.Fault && !s.sentLastEvent:
-		return &FaultError{Message: decoded.Error}
-	case decoded.Error != "":
-		return refusedError(decoded.Error)
-	case decoded.Opaque != nil:
-		return ErrDiffers
+	if err := s.detourFailure(&decoded); err != nil {
+		return err
 	}
-
-	// One event may become several in the client's API.
-	events := []byte(converter.Convert(&decoded, data))
-	for len(events) > 0 {
-		length := s.request.EventEnd(events)
-		if err := s.accept(events[:length]); err != nil {
-			return err
-		}
-		events = events[length:]
+	if err := s.acceptAll([]byte(converter.Convert(&decoded, data))); err != nil {
+		return err
 	}
 
 	// If the request was only for the rest of the reasoning, the text needs another one.
@@ -113,6 +101,34 @@ func (s *Stream) convert(data string) error {
 	s.truncated = decoded.Truncated
 	s.tokens = max(s.tokens, s.server.prefilledTokens+decoded.Tokens)
 	return ErrNextStep
+}
+
+// detourFailure returns the error with which an event that cannot be converted ends this server's
+// stream, or nil.
+func (s *Stream) detourFailure(e *dialect.Event) error {
+	switch {
+	case e.Error != "" && s.EndsIfFull(e.Error):
+		return ErrNextStep // the context is full, and End closes the response
+	case e.Fault && !s.sentLastEvent:
+		return &FaultError{Message: e.Error}
+	case e.Error != "":
+		return refusedError(e.Error)
+	case e.Opaque != nil:
+		return ErrDiffers
+	}
+	return nil
+}
+
+// acceptAll handles the events in the client's API that one converted event has become.
+func (s *Stream) acceptAll(events []byte) error {
+	for len(events) > 0 {
+		length := s.request.EventEnd(events)
+		if err := s.accept(events[:length]); err != nil {
+			return err
+		}
+		events = events[length:]
+	}
+	return nil
 }
 
 // accept handles an event with data in the client's API.
@@ -163,6 +179,7 @@ func (s *Stream) accept(framed []byte) error {
 	if s.request.Multiple {
 		latest.Finish = false // it finishes only one of the interleaved responses
 	}
+	s.followCall(&latest)
 	s.server.received.add(&latest)
 	latest.cut = s.findCut(&latest)
 	s.server.hold(latest)

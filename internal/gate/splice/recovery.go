@@ -76,6 +76,9 @@ func (s *Stream) continuationObstacle(output *shape) *dialect.Obstacle {
 		// Policy.Trust does not apply to Ollama, where the model's template decides.
 		return unverifiedOllama
 	}
+	if output.hasCalls {
+		return s.request.CallObstacle(s.support, output.hasReasoning)
+	}
 	return s.request.Obstacle(s.support, output.hasReasoning, output.hasText)
 }
 
@@ -89,7 +92,13 @@ func (s *Stream) limitObstacle() *dialect.Obstacle {
 
 // continuesExactly reports whether output can be continued without generating any of it again.
 func (s *Stream) continuesExactly(output *shape) bool {
-	return s.continuationObstacle(output) == nil && (!output.endsInSpace || s.keepsSpace())
+	if s.continuationObstacle(output) != nil {
+		return false
+	}
+	if output.hasCalls {
+		return output.place.Continues(s.support)
+	}
+	return !output.endsInSpace || s.keepsSpace()
 }
 
 // keepsSpace reports whether white space at the end of the text would reach the next model.
@@ -97,7 +106,12 @@ func (s *Stream) keepsSpace() bool { return s.request.Support(s.support).KeepsSp
 
 // replayable reports whether another server may generate the client's output again.
 func (s *Stream) replayable() bool {
-	return s.request.Deterministic && !s.continued && s.request.Unsupported == nil && s.delivered.opaque == nil
+	return s.request.Deterministic && !s.continued && s.isComparable()
+}
+
+// isComparable reports whether the client's output could be compared with a replay.
+func (s *Stream) isComparable() bool {
+	return s.request.Unsupported == nil && s.delivered.opaque == nil && !s.delivered.hasCalls
 }
 
 // restartable reports whether a server may start over after output. That must be only reasoning, to
@@ -127,8 +141,8 @@ func (s *Stream) Obstacle() *dialect.Obstacle {
 // Refusal explains an obstacle to continuation, and why there is no replay either.
 func (s *Stream) Refusal(obstacle *dialect.Obstacle) error {
 	switch {
-	case s.request.Unsupported != nil || s.delivered.opaque != nil:
-		return obstacle // what is not understood rules out a replay too
+	case !s.isComparable():
+		return obstacle // it rules out a replay too
 	case s.continued:
 		return fmt.Errorf("the response so far came from more than one server, and %w", obstacle)
 	}

@@ -19,6 +19,10 @@ type shape struct {
 	hasReasoning bool
 	hasText      bool
 	hasTool      bool
+	// hasCalls is set if the output has tool calls that may be continued.
+	hasCalls bool
+	// place is then where the output ends.
+	place dialect.Place
 	// endsInSpace is set if the text ends in white space.
 	endsInSpace bool
 	// fromOllama is set if any event was one of Ollama's OpenAI chunks.
@@ -36,11 +40,20 @@ func (s *shape) add(e *event) {
 	s.fromOllama = s.fromOllama || e.FromOllama
 	s.opaque = cmp.Or(s.opaque, e.Opaque)
 	s.replayOnly = cmp.Or(s.replayOnly, e.ReplayOnly)
+	if e.hasOutput() {
+		s.place = e.place
+	}
 
-	// A server can continue reasoning, text, or text that follows reasoning. Any other delta leaves
-	// only a replay.
+	// A server can continue reasoning, text and tool calls, in that order. Any other delta leaves only
+	// a replay.
 	for _, delta := range e.Deltas {
 		switch {
+		case e.followed && (delta.IsCallName() || delta.IsArguments()):
+			s.hasCalls = true
+		case s.hasCalls && isContinuable(delta.Track):
+			if !isBlank(delta.Text) {
+				s.replayOnly = cmp.Or(s.replayOnly, outputAfterCall)
+			}
 		case delta.Track == dialect.Text:
 			s.hasText = true
 			s.endsInSpace = trimTrailingSpace(delta.Text) != delta.Text

@@ -56,7 +56,9 @@ type Stream struct {
 	delivered shape
 	// tracks records that output, by the name of the track.
 	tracks map[string]*track
-	// recordedBytes is the length of the text that tracks stores.
+	// calls records its tool calls, if followCall has followed them.
+	calls []call
+	// recordedBytes is the length of the text that tracks and calls store.
 	recordedBytes int
 	// tokens estimates how many tokens the client's output has.
 	tokens int
@@ -83,6 +85,8 @@ type Stream struct {
 	reasoningFrom int
 	// owesTool is set if a tool call that followed the client's text was discarded.
 	owesTool bool
+	// unusable counts the continuations that did not finish a tool call.
+	unusable int
 	// released is set once text is no longer recorded or held.
 	released bool
 	// passThrough is set once the caller forwards events itself, and none is decoded.
@@ -142,6 +146,8 @@ type server struct {
 	path string
 	// converter turns the events of that detour into the client's API. It is nil without one.
 	converter *dialect.Converter
+	// callConverter takes its place if the client has tool calls.
+	callConverter *dialect.CallConverter
 	// stopLag replaces the request's StopLag in a request for the rest of the reasoning.
 	stopLag int
 
@@ -165,6 +171,7 @@ type server struct {
 	// tailEvents is how many of the first held events only wait for a cut point.
 	tailEvents int
 	tail       tail
+	call       latestCall
 }
 
 // event is a decoded event. Its bytes are head, data and tail, in that order.
@@ -175,6 +182,10 @@ type event struct {
 	tail string
 	// cut is the offset of the last cut point in the last delta, or noCut.
 	cut int
+	// followed is set if the event is part of a tool call that followCall has followed.
+	followed bool
+	// place is where it leaves that call.
+	place dialect.Place
 }
 
 func (e *event) hasOutput() bool { return len(e.Deltas) > 0 || e.Opaque != nil }
@@ -207,11 +218,13 @@ func (s *Stream) Delivered() bool { return s.delivered.hasOutput }
 // Finished reports whether the client has all of the output.
 func (s *Stream) Finished() bool { return s.outputEnded || s.sentLastEvent }
 
-// prefix returns a copy of the text and reasoning that the client has.
+// prefix returns a copy of the output that the client has.
 func (s *Stream) prefix() dialect.Prefix {
 	return dialect.Prefix{
 		Reasoning: string(s.tracks[dialect.Reasoning].text),
 		Text:      string(s.tracks[dialect.Text].text),
+		Calls:     s.deliveredCalls(),
+		Unusable:  s.unusable > 0,
 		Tokens:    s.tokens,
 	}
 }

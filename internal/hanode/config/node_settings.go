@@ -205,7 +205,7 @@ var NodeSettings = Table{
 			Flag:    "gate-resume",
 			Implied: "always for model server presets and balanced routes, otherwise off",
 			Help: "How running inference requests survive a failover: auto (retry or continue), always " +
-				"(also buffer tool calls and other output that cannot be continued), off, same (only " +
+				"(also continue tool calls, and buffer what cannot be continued), off, same (only " +
 				"replay) or any (trust unverified servers).",
 			Details: "A route may set its own.",
 		},

@@ -5,6 +5,7 @@
 package capability
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
@@ -67,6 +68,8 @@ type prefillKey struct {
 	variant [sha256.Size]byte
 	// conversion is zero, except in the check of a conversion: the hash of the kinds of content.
 	conversion [sha256.Size]byte
+	// calls is set if the probe includes tool calls.
+	calls bool
 	// noWarning keeps the result out of Warnings, which advises resume.Always. It is set for
 	// streams that have that mode, and for the usage probe.
 	noWarning bool
@@ -135,6 +138,8 @@ type Subject struct {
 	Remote bool
 	// Fields are those of a request's fields that the probe must include.
 	Fields string
+	// Calls is set if the probe must include tool calls.
+	Calls bool
 	// NoWarning keeps the result out of Warnings.
 	NoWarning bool
 }
@@ -147,6 +152,7 @@ func (s Subject) key() prefillKey {
 		epoch:     s.Epoch,
 		fields:    sha256.Sum256([]byte(s.Fields)),
 		variant:   sha256.Sum256([]byte(dialect.ProbeVariant(s.Fields))),
+		calls:     s.Calls,
 		noWarning: s.NoWarning,
 	}
 }
@@ -176,6 +182,15 @@ type probeFunc func(context.Context, upstream.Channel) (prefill.Support, error)
 
 // probe is the probeFunc of what the server can continue.
 func (s Subject) probe(ctx context.Context, server upstream.Channel) (prefill.Support, error) {
+	support, err := s.probeText(ctx, server)
+	if err == nil && s.Calls {
+		support.Calls, err = prefill.ProbeCalls(server.Poster(ctx), s.Fields, support)
+	}
+	return support, err
+}
+
+// probeText is probe without tool calls.
+func (s Subject) probeText(ctx context.Context, server upstream.Channel) (prefill.Support, error) {
 	if s.Remote {
 		result, err := examineRemotely(ctx, server, s.Fields)
 		if err != nil {
@@ -239,7 +254,8 @@ func (c *Cache) CheckConversion(
 	request *dialect.Request,
 ) *Probe {
 	support := first.support
-	contentKinds := request.Conversion(support)
+	forText := request.Conversion(support)
+	contentKinds := cmp.Or(forText, request.CallConversion(support))
 	if contentKinds == "" {
 		return nil
 	}
@@ -253,7 +269,10 @@ func (c *Cache) CheckConversion(
 		// Only an obstacle fails the check, so a server that is too busy to respond passes. That is
 		// safe, because every continuation is checked again.
 		err := request.CheckConversion(support, server.Poster(ctx))
-		support.OtherPrompt = dialect.IsObstacle(err)
+		if dialect.IsObstacle(err) {
+			support.OtherPrompt = forText != ""
+			support.Calls = prefill.CallSyntax{}
+		}
 		return support, nil
 	}
 	return c.start(key, prefillTTL, newChannel, run)

@@ -1,0 +1,142 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package dialect
+
+import (
+	"encoding/json"
+	"slices"
+	"strings"
+
+	"github.com/tidwall/gjson"
+
+	"github.com/hastate/hastate/internal/engine/prefill"
+)
+
+// taggedRest turns the raw text with which a server finishes a tagged call into the rest of the
+// call's JSON. It undoes prefill.CallSyntax.Write, and refuses what that would not have written.
+type taggedRest struct {
+	syntax prefill.CallSyntax
+	schema gjson.Result
+	// atName is set if the call has no key yet.
+	atName bool
+	// inString is set if the call ends inside a string that is the value of an argument.
+	inString bool
+	// text is the server's output, after the part of a delimiter that it got as input.
+	text strings.Builder
+}
+
+// newTaggedRest takes the state of the arguments that the client has.
+func newTaggedRest(syntax prefill.CallSyntax, schema gjson.Result, state *Arguments) *taggedRest {
+	t := &taggedRest{
+		syntax:   syntax,
+		schema:   schema,
+		atName:   !state.hasKey,
+		inString: state.inString && len(state.closers) == 1,
+	}
+	if t.atName {
+		t.text.WriteString(syntax.NameEnd())
+	} else if state.Place() == afterString {
+		t.text.WriteString(syntax.ValueEnd())
+	}
+	return t
+}
+
+// add takes the next piece of text. It returns the JSON once the call has ended, and until then "".
+func (t *taggedRest) add(piece string) (string, error) {
+	syntax := t.syntax
+	searched := max(0, t.text.Len()-len(syntax.Close))
+	t.text.WriteString(piece)
+	text := t.text.String()
+	if t.atName && strings.HasPrefix(text, syntax.NoArguments) {
+		return "{}", nil
+	}
+	end := strings.Index(text[searched:], syntax.Close)
+	if end < 0 {
+		return "", nil
+	}
+	text = text[:searched+end]
+
+	// Finish the open value, or open the object.
+	var out strings.Builder
+	separator := ", "
+	members := strings.Split(text, syntax.AfterValue)
+	if slices.ContainsFunc(members, t.hasValueEnd) {
+		return "", ErrUnusableCall // the model has left the syntax, so a value could swallow the next
+	}
+	switch {
+	case t.atName:
+		first, found := strings.CutPrefix(members[0], syntax.AfterName)
+		if !found {
+			return "", ErrUnusableCall
+		}
+		members[0] = first
+		separator = "{"
+	case t.inString:
+		out.WriteString(strings.TrimPrefix(quote(members[0]), `"`))
+		members = members[1:]
+	default:
+		out.WriteString(members[0])
+		members = members[1:]
+	}
+
+	// Add the further arguments.
+	for _, member := range members {
+		key, value, found := strings.Cut(member, syntax.AfterKey)
+		typed := typedValue(value, t.schema.Get("properties."+gjson.Escape(key)))
+		if !found || typed == "" {
+			return "", ErrUnusableCall
+		}
+		out.WriteString(separator + quote(key) + ": " + typed)
+		separator = ", "
+	}
+	return out.String() + "}", nil
+}
+
+func (t *taggedRest) hasValueEnd(text string) bool {
+	return strings.Contains(text, strings.TrimSpace(t.syntax.ValueEnd()))
+}
+
+// pythonLiterals are how some templates write JSON's.
+var pythonLiterals = strings.NewReplacer("True", "true", "False", "false", "None", "null")
+
+// typedValue returns a tagged value as JSON of a type that its schema allows, or "" if there is none.
+// Only the schema tells a string from a number, because strings have no quotes.
+func typedValue(text string, schema gjson.Result) string {
+	var types []string
+	for _, name := range schema.Get("[type,anyOf.#.type,oneOf.#.type].@flatten").Array() {
+		types = append(types, name.Str)
+	}
+	allows := func(names ...string) bool {
+		return len(types) == 0 ||
+			slices.ContainsFunc(names, func(name string) bool { return slices.Contains(types, name) })
+	}
+
+	literal := strings.TrimSpace(text)
+	if len(literal) <= len("False") {
+		literal = pythonLiterals.Replace(literal)
+	}
+	if value := gjson.Parse(literal); gjson.Valid(literal) {
+		fits := value.IsBool() && allows("boolean") ||
+			value.Type == gjson.Null && allows("null") ||
+			value.Type == gjson.Number && allows("number", "integer") ||
+			value.IsArray() && allows("array") ||
+			value.IsObject() && allows("object")
+		// A schema without strings may also refer to further types.
+		if fits || !allows("string") {
+			return literal
+		}
+	}
+	if allows("string") {
+		return quote(text)
+	}
+	return ""
+}
+
+// quote returns a JSON string. Unlike encode, it leaves the characters of HTML as they are.
+func quote(text string) string {
+	var quoted strings.Builder
+	encoder := json.NewEncoder(&quoted)
+	encoder.SetEscapeHTML(false)
+	_ = encoder.Encode(text) // a string always encodes
+	return strings.TrimSuffix(quoted.String(), "\n")
+}
