@@ -33,6 +33,8 @@ type stall struct {
 	readmitted bool
 	// beganIdle is set if the server certainly had no work of clients when the stall began.
 	beganIdle bool
+	// excusedAt is when a client last waited for work that the server may be doing, or 0.
+	excusedAt time.Duration
 	// restart is set once the stall has lasted too long.
 	restart bool
 	// limit and inPrompt are restartLimit and mayBePrompt at that moment. Later counts must not change
@@ -103,6 +105,9 @@ func (t *Tracker) checkStall() {
 		t.stall.waitedAt = t.now
 	case !t.stall.ejected || !t.canariesCanRun():
 		t.stall.expire(t.now)
+	}
+	if t.stall.since > 0 && t.clientMayBeServed() {
+		t.stall.excusedAt = t.now
 	}
 	if !t.stall.restart && t.stallNeedsRestart() {
 		t.stall.restart = true
@@ -185,7 +190,9 @@ func (t *Tracker) restartLimit() time.Duration {
 // canary, that must not have passed either.
 func (t *Tracker) stallNeedsRestart() bool {
 	isOver := t.stall.since > 0 && t.stall.length() >= t.restartLimit()
-	if !isOver || t.cfg.OnlyProbed || t.mayRunJob() || t.clientMayBeServed() {
+	// A client that leaves proves nothing: its hedge may have won. Later requests must wait in vain too.
+	isExcused := t.stall.excusedAt > 0 && t.stall.waitedAt-t.stall.excusedAt < t.waitLimit()
+	if !isOver || isExcused || t.cfg.OnlyProbed || t.mayRunJob() {
 		return false
 	}
 	// A user's limit may be shorter than a canary's timeout.

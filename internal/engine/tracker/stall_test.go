@@ -177,7 +177,16 @@ func TestStall_AWaitingClientKeepsItsServer(t *testing.T) {
 		w.run(minWaitLimit, w.waits)
 		w.stays(ejected, time.Hour, w.waits)
 		w.leaves()
-		w.becomes(restarted, 0, second, nil)
+		w.stays(ejected, second, nil)
+		w.becomes(restarted, minWaitLimit-2*second, minWaitLimit, w.waits)
+	})
+	t.Run("and after it has left, if the next is served", func(t *testing.T) {
+		w := opaque(t)
+		w.run(time.Hour, w.waits)
+		w.leaves()
+		w.stays(ejected, 20*second, w.waits)
+		w.answers()
+		w.stays(ok, time.Minute, nil)
 	})
 	t.Run("unless it came after the limit", func(t *testing.T) {
 		w := opaque(t)
