@@ -40,16 +40,17 @@ func (a *app) applyCmd() *cobra.Command {
 		Args:  cobra.NoArgs,
 		Long: `Inspect the hosts and the cluster, show a plan, ask, and carry it out: first installs,
 changes, model versions, removed and replaced hosts, certificate renewals, and upgrades.
-Hosts that serve are changed one at a time. It stops at the first failure. After any
-failure or interruption, run it again. Exit code 0 means that every model serves what
-the file says.
+Hosts that serve are changed one at a time, and a fleet that is down is repaired. It waits
+for another operator's run to end. It stops at the first failure. After any failure or
+interruption, run it again. Exit code 0 means that every model serves what the file says.
 
 It writes DIR as 'hactl init' does. It runs your ssh, with your configuration, and needs
 root or sudo on the hosts. DIR needs only fleet.yaml, because the hosts keep a sealed copy
-of the rest. It refuses a fleet.yaml that lacks a change that the fleet has.
+of the rest. A secret that you lack keeps its installed value. It refuses a fleet.yaml or
+a secret that is older than the fleet's.
 
 With --dry-run, the exit code is 0 if nothing differs, and 6 if something does.`,
-		Example: `  hactl apply --dir prod --package hastate_0.5.0_linux_amd64.deb
+		Example: `  hactl apply --dir prod --package hastate_0.8.0_linux_amd64.deb
   hactl apply --dir prod --dry-run -o json`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.apply(cmd.Context(), o)
@@ -78,9 +79,9 @@ With --dry-run, the exit code is 0 if nothing differs, and 6 if something does.`
 	f.BoolVar(&o.dryRun, "dry-run", false, "show the plan, and change nothing on the hosts")
 	f.BoolVar(&o.yes, "yes", false, "do not prompt for confirmation")
 	f.BoolVar(&o.Force, "force", false,
-		"go on without a quorum, and even if a step interrupts service or leaves no redundancy")
+		"go on even if a step interrupts service or leaves no redundancy")
 	f.BoolVar(&o.Overwrite, "overwrite", false,
-		"apply a fleet.yaml that is older than the fleet or has diverged, and undo the changes that it lacks")
+		"apply a fleet.yaml or a secret that is older than the fleet's, and undo the newer changes")
 	f.BoolVar(&o.Reseal, "reseal", false, "change or remove the seal_secret of the hosts' copy of the directory")
 	return cmd
 }
@@ -97,7 +98,19 @@ func (f applyFlags) rolloutPlan() (*pb.RolloutPlan, error) {
 	return plan, err
 }
 
+// apply plans again whenever another run has come first.
 func (a *app) apply(ctx context.Context, f applyFlags) error {
+	const maxPlans = 20
+	for plans := 1; ; plans++ {
+		err := a.applyOnce(ctx, f)
+		if !errors.Is(err, apply.ErrPlanOutdated) || plans == maxPlans {
+			return err
+		}
+		a.notef("another run has come first: planning again")
+	}
+}
+
+func (a *app) applyOnce(ctx context.Context, f applyFlags) error {
 	o, err := a.applyOptions(ctx, f, apply.ToApply)
 	if err != nil {
 		return err
@@ -126,7 +139,7 @@ func (a *app) apply(ctx context.Context, f applyFlags) error {
 			err = cmp.Or(err, a.rememberRoute(run))
 		}
 	}
-	if !a.forPeople() {
+	if !a.forPeople() && !errors.Is(err, apply.ErrPlanOutdated) {
 		return cmp.Or(err, a.printValue(map[string]any{
 			"context": a.contextName, "url": o.Plan.URL(), "revision": run.Revision.Number,
 			"steps": append([]apply.Step{}, run.Steps...), "problems": append([]string{}, problems...),

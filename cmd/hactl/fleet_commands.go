@@ -4,6 +4,7 @@ package main
 
 import (
 	"fmt"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -24,7 +25,7 @@ not come back, the others are left running. The model's version stays the same.`
 		Args:              exactly(1),
 		ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			o, err := a.fleetOptions(cmd.Context(), f, apply.ToRead)
+			o, err := a.fleetOptions(cmd.Context(), f, apply.ToOperate)
 			if err != nil {
 				return err
 			}
@@ -47,19 +48,21 @@ func (a *app) logsCmd() *cobra.Command {
 	var f applyFlags
 	var query apply.LogQuery
 	cmd := &cobra.Command{
-		Use:     "logs MODEL | HOST | SERVER",
-		Short:   "Show the logs of a fleet's model servers and their nodes, over ssh",
+		Use:   "logs [MODEL | HOST | SERVER]",
+		Short: "Show the logs of a fleet's model servers and their nodes, over ssh",
+		Long: `Show the logs of a model, a host or a server, or without a name of all nodes.
+On one of the fleet's hosts, 'sudo hactl logs' needs no directory, and shows that host's.`,
 		Example: "  hactl logs chat\n  hactl logs 10.0.0.1-chat-gpu0 --follow",
-		Args:    exactly(1),
+		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if query.Lines < 0 {
 				return usagef("--lines %d is negative", query.Lines)
 			}
-			o, err := a.fleetOptions(cmd.Context(), f, apply.ToReadLogs)
+			o, err := a.hostOptions(cmd.Context(), f, apply.ToReadLogs)
 			if err != nil {
 				return err
 			}
-			query.Name = args[0]
+			query.Name = strings.Join(args, "")
 			o.Progress = func(line string) { _, _ = fmt.Fprintln(a.out, line) }
 			return apply.Logs(cmd.Context(), o, query)
 		},

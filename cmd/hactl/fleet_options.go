@@ -36,6 +36,27 @@ func (a *app) fleetOptions(ctx context.Context, f applyFlags, purpose apply.Purp
 	return a.applyOptions(ctx, f, purpose)
 }
 
+// hostOptions is fleetOptions for a command that also works on one of the fleet's hosts, for that host.
+func (a *app) hostOptions(ctx context.Context, f applyFlags, purpose apply.Purpose) (o apply.Options, err error) {
+	if f.dir != "" {
+		return a.fleetOptions(ctx, f, purpose)
+	}
+	t, err := a.resolveTarget()
+	if err != nil || filepath.Dir(t.TLSCA) != hostConfigDir {
+		return a.fleetOptions(ctx, f, purpose)
+	}
+	if os.Geteuid() != 0 {
+		return o, usagef("on a host, this command needs root: run it with sudo")
+	}
+	o = f.Options
+	o.OnHost = true
+	o.Plan = &provision.Plan{}
+	o.Operator = operatorOf(f.operator).Name
+	o.TLS = t.tlsConfig
+	o.Progress = func(line string) { a.notef("%s", line) }
+	return o, nil
+}
+
 // fleetDir returns the value of --dir, or else the directory of the context. It may be "".
 func (a *app) fleetDir(flag string) (string, error) {
 	if flag != "" {
@@ -69,7 +90,7 @@ func (a *app) applyOptions(ctx context.Context, f applyFlags, purpose apply.Purp
 	if err != nil {
 		return o, err
 	}
-	return o, a.planFleet(f.dir, &o)
+	return o, a.planFleet(f.dir, &o, purpose)
 }
 
 // runOptions returns the options that do not depend on the directory.
@@ -130,7 +151,7 @@ func openFleetDir(path string) (*provision.Directory, error) {
 }
 
 // planFleet sets the options that come from the directory, and chooses the fleet's context.
-func (a *app) planFleet(dir string, o *apply.Options) error {
+func (a *app) planFleet(dir string, o *apply.Options, purpose apply.Purpose) error {
 	cfg, err := loadConfig()
 	if err != nil {
 		return err
@@ -138,9 +159,11 @@ func (a *app) planFleet(dir string, o *apply.Options) error {
 	request := fleetRequest(dir)
 	request.ClusterChecksKeys = true
 	request.Operator = o.Operator
+	request.GuardSecrets = !o.Overwrite
+	request.HostsOnly = purpose != apply.ToApply
 	plan, err := provision.NewPlan(request)
 	if err != nil {
-		return usageError{err}
+		return planError(err)
 	}
 	a.contextName, err = cfg.addAdminContext(a.contextName, plan)
 	if err != nil {
@@ -164,6 +187,17 @@ func (a *app) planFleet(dir string, o *apply.Options) error {
 	return nil
 }
 
+// planError reports why a directory cannot be planned. The lines that replace an edit stay lines.
+func planError(err error) error {
+	if errors.Is(err, provision.ErrEdited) {
+		return usageError{apply.Error{
+			Cause:  err,
+			Advice: "nothing was done: put each edit into " + provision.FleetFile + ", or delete its file to drop it",
+		}}
+	}
+	return usageError{err}
+}
+
 // notInName matches what a certificate's name cannot have.
 var notInName = regexp.MustCompile(`[^A-Za-z0-9_.@-]+`)
 
@@ -174,7 +208,7 @@ func operatorOf(flag string) provision.Operator {
 	}
 	machine, _ := os.Hostname() // the name only tells others whom to ask
 	account, _ := user.Current()
-	name := cmp.Or(account, &user.User{Username: "someone"}).Username + "@" + machine
+	name := cmp.Or(os.Getenv("SUDO_USER"), cmp.Or(account, &user.User{Username: "someone"}).Username) + "@" + machine
 	name = strings.TrimLeft(notInName.ReplaceAllString(name, "-"), "_.@-")
 	return provision.Operator{Name: cmp.Or(name[:min(len(name), hastate.MaxNameBytes)], "someone")}
 }

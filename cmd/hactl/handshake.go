@@ -80,7 +80,7 @@ func checkTLS(ctx context.Context, endpoint string, secure *tls.Config) error {
 		return tlsError{
 			endpoint,
 			" presents a certificate that cannot be used",
-			"replace the certificate files on each node: they are reloaded without a restart",
+			"in a fleet, run 'hactl apply'; otherwise replace the certificate files on each node, which needs no restart",
 			ended,
 		}
 	case errors.As(err, &invalid):

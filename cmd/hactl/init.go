@@ -35,8 +35,8 @@ has mutual TLS, and a protected HTTPS gate with API keys, resumed streams, balan
 cache warming. The context is named after DIR, or by --context.
 
 'hactl apply' does the same, and then runs those commands over ssh. To work without it,
-run init again after a change to the file. It shows what changes, keeps edits that were
-made by hand in the hosts' directories, and prints the commands in a safe order.
+run init again after a change to the file. It shows what changes, and prints the commands
+in a safe order. It refuses a generated file that was edited by hand.
 
 The flags are a shorthand. They write the file for one model with one server on each
 host, and later add or replace hosts in it.`,
@@ -75,12 +75,12 @@ host, and later add or replace hosts in it.`,
 	f.StringVar(&r.Preset, "preset", "", "`kind` of model server, such as vllm, sglang, llamacpp or ollama")
 	f.StringVar(&r.Dir, "dir", "", "`directory` to write; it holds the CA key, so keep it private")
 	f.StringVar(&r.Target, "target", "",
-		"`URL` of the model server on each host (default: loopback, with the command's --port or the preset's port)")
+		"`URL` of the model server on each host (default: loopback, with the port that the command has or gets)")
 	f.StringVar(&r.Model, "model", "",
 		"`name` of the model to keep loaded and to probe (default: the first that the server lists)")
 	f.BoolVar(&r.SinglePrimary, "single-primary", false, "serve from one server at a time: no balancing")
 	f.BoolVar(&r.AllowExposed, "allow-exposed-server", false,
-		"let the server listen beyond loopback, where clients can bypass the gate: add no --host, and accept any")
+		"accept a server that listens beyond loopback, where clients can bypass the gate")
 	f.BoolVar(&r.Verbatim, "verbatim", false, "append no flags to the server's command")
 	f.StringVar(&r.VIP, "vip", "",
 		"virtual IP `address` for clients, in the hosts' subnet; the hosts need keepalived and curl")
@@ -101,7 +101,7 @@ func (a *app) initCluster(r provision.Request, dryRun bool) error {
 	}
 	plan, err := provision.NewPlan(r)
 	if err != nil {
-		return usageError{err}
+		return planError(err)
 	}
 	name, err := cfg.addAdminContext(a.contextName, plan)
 	if err != nil {

@@ -23,6 +23,9 @@ func inEmptyDir(t *testing.T) {
 	t.Chdir(memdir.New(t))
 }
 
+// serverConfig is the file of the first server that firstInit describes.
+const serverConfig = "prod/a.test/default-1/hanode.yaml"
+
 // runInit returns the output of init, and all files in the working directory afterward.
 func runInit(t *testing.T, wantCode int, args string) (output string, files map[string]string) {
 	t.Helper()
@@ -53,9 +56,9 @@ func TestInit_Settings(t *testing.T) {
 			" --backup-to s3://bucket/x --s3-endpoint http://127.0.0.1:1 --s3-credentials-file aws -- A=1 llama-server")
 	for _, want := range []string{
 		"protect: true", "api_keys_file:", "resume: always", "balance: spread", "warm: true", "recipients: [age1",
-		"credentials_file:", "[env, A=1, llama-server]",
+		"credentials_file:", `[env, A=1, llama-server, --port, "7302"]`,
 	} {
-		if config := files["prod/a.test/hanode.yaml"]; !strings.Contains(config, want) {
+		if config := files["prod/a.test/hanode.yaml"] + files[serverConfig]; !strings.Contains(config, want) {
 			t.Errorf("no %q in:\n%s", want, config)
 		}
 	}
@@ -117,8 +120,9 @@ func TestInit_Again(t *testing.T) {
 	}
 	for _, dir := range []string{"prod/b.test/", "prod/c.test/"} {
 		config := files[dir+"hanode.yaml"]
-		if strings.Contains(config, "bootstrap_expect") || !strings.Contains(config, "llama-server") ||
-			!strings.Contains(config, "age1") || !strings.Contains(files[dir+"client-keys"], first["prod/client-key"]) {
+		if strings.Contains(config, "bootstrap_expect") || !strings.Contains(files[dir+"default-1/hanode.yaml"], "llama-server") ||
+			!strings.Contains(config, "age1") ||
+			!strings.Contains(files[dir+"client-keys"], first["prod/client-key"]) {
 			t.Errorf("%s must join, with the settings and key of the first run:\n%s", dir, config)
 		}
 	}
@@ -143,15 +147,13 @@ func TestInit_ExposedServer(t *testing.T) {
 		}
 	}
 	for args, want := range map[string]string{
-		"--preset vllm -- vllm serve m":                        `[vllm, serve, "m", --host, 127.0.0.1]`,
-		"--preset vllm --allow-exposed-server -- vllm serve m": `[vllm, serve, "m"]`,
-		"--preset vllm -- /opt/start.sh":                       "warning: init cannot see where the server listens",
-		"-- server {version}":                                  "warning: {name}",
+		"--preset vllm -- vllm serve m":  `[vllm, serve, "m", --port, "7302", --host, 127.0.0.1]`,
+		"--preset vllm -- /opt/start.sh": "warning: init cannot see where the server listens",
 	} {
 		inEmptyDir(t)
 		out, files := runInit(t, exitOK, firstInit+" "+args)
-		if !strings.Contains(out+files["prod/a.test/hanode.yaml"], want) {
-			t.Errorf("%s: want %q in: %s%s", args, want, out, files["prod/a.test/hanode.yaml"])
+		if !strings.Contains(out+files[serverConfig], want) {
+			t.Errorf("%s: want %q in: %s%s", args, want, out, files[serverConfig])
 		}
 	}
 	for _, args := range []string{
@@ -184,6 +186,7 @@ func TestInit_Refused(t *testing.T) {
 		"-- server --port 8443":             "port",
 		"--vip llm.test":                    "--vip",
 		"--hosts 192.0.2.1 --vip 192.0.2.1": "own address",
+		"-- server {version}":               "{name}",
 		"-- docker compose up":              "docker run",
 		"--backup-to backups":               "absolute",
 		"--s3-endpoint http://127.0.0.1:1":  "need --backup-to",
@@ -242,4 +245,17 @@ func TestInit_FromTheFile(t *testing.T) {
 	}
 	out, _ = runInit(t, exitOK, "--dir prod")
 	expect(out, "app-gate: written, with a new certificate")
+}
+
+func TestInit_PrintsTheLinesThatReplaceAnEdit(t *testing.T) {
+	inEmptyDir(t)
+	_, files := runInit(t, exitOK, firstInit+" -- llama-server")
+	files[serverConfig] += "nice: 5\n"
+	if err := os.WriteFile(serverConfig, []byte(files[serverConfig]), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	out, after := runInit(t, exitUsage, "--dir prod")
+	if !strings.Contains(out, "\n       models:\n         default:\n") || !maps.Equal(after, files) {
+		t.Errorf("want the lines, and no change:\n%s", out)
+	}
 }

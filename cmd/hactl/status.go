@@ -117,8 +117,12 @@ func statusTable(t table, resp *pb.StatusResponse) {
 		nodeStatus(t, resp)
 	}
 	for _, drained := range resp.GetDrainedHosts() {
-		t.line("host %s: drained by %s%s, until 'hactl host resume %[1]s'",
-			drained.GetHost(), drained.GetBy(), problemAge(drained.GetSinceUnixMs()))
+		reason := ""
+		if drained.GetReason() != "" {
+			reason = ": " + drained.GetReason()
+		}
+		t.line("host %s: drained by %s%s, until 'hactl host resume %[1]s'%[4]s",
+			drained.GetHost(), drained.GetBy(), problemAge(drained.GetSinceUnixMs()), reason)
 	}
 	unservedLine(t, resp)
 	featureLines(t, resp)

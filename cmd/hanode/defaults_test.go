@@ -29,7 +29,7 @@ func TestDefaults_AreThoseOfAFleet(t *testing.T) {
 			t.Fatalf("init refuses %s", model)
 		}
 		files, _ := filepath.Glob(dir + "/a/*/hanode.yaml")
-		file := append(files, dir+"/a/hanode.yaml")[0] // the server's
+		file := files[0] // the server's
 		_, stated, _ := hanode("config", "check", "--print", "-c", file)
 
 		text, err := os.ReadFile(file)

@@ -30,7 +30,12 @@ func (s *Services) drainedHosts(members []*pb.Member) (hosts []*pb.DrainedHost) 
 		if hostOf[id] == "" {
 			continue
 		}
-		drained := &pb.DrainedHost{Host: hostOf[id], By: marks[id].By, SinceUnixMs: marks[id].At.UnixMilli()}
+		drained := &pb.DrainedHost{
+			Host:        hostOf[id],
+			By:          marks[id].By,
+			SinceUnixMs: marks[id].At.UnixMilli(),
+			Reason:      marks[id].Reason,
+		}
 		for _, m := range members {
 			if hostOf[m.GetNodeId()] == hostOf[id] {
 				drained.NodeIds = append(drained.NodeIds, m.GetNodeId())

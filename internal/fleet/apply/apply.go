@@ -20,7 +20,11 @@ const maxConnections = 8
 
 // Options configure one run.
 type Options struct {
+	// Plan is empty with OnHost.
 	Plan *provision.Plan
+	// OnHost is set if hactl runs as root on one of the hosts, without a directory. It can then read
+	// that host's logs, and drain and resume it.
+	OnHost bool
 	// Copy is the result of Fetch. If it is nil, the hosts get no copy of the directory.
 	Copy *Copy
 	// Write writes Plan to the directory.
@@ -68,7 +72,7 @@ type Run struct {
 	Steps []Step
 	// Revision is the directory's revision.
 	Revision revision.Revision
-	// Starts is set if the inspection found no working cluster, so that the run must start one.
+	// Starts is set if the inspection found no cluster, so that the run must form one.
 	Starts bool
 
 	// hosts are those in the fleet file.
@@ -87,6 +91,8 @@ type Run struct {
 	recorded revision.Revision
 	// drained has the hosts that the cluster has marked as drained.
 	drained revision.Drained
+	// removedKeys is set once the run has had the cluster refuse a key.
+	removedKeys bool
 	// lock is nil until Do has taken it.
 	lock *lock
 	// cancel stops Do.
@@ -95,7 +101,7 @@ type Run struct {
 	written bool
 	// identity is the certificate for new connections. It is nil unless useTrustedIdentity has chosen one.
 	identity atomic.Pointer[tls.Certificate]
-	// undelivered has an error for each application's host that did not get its bundle.
+	// undelivered has an error for each application's host that did not get its bundle or its package.
 	undelivered []error
 
 	// mu guards status, and serializes the calls of Progress, while several hosts start at once.

@@ -23,7 +23,7 @@ func (r *Run) audit(ctx context.Context) {
 }
 
 // auditAs enters what the run does into the audit trail, under the name in the operator's certificate.
-// A failure is only a warning, because no change may depend on the trail.
+// what is ACTION-TARGET. A failure is only a warning, because no change may depend on the trail.
 func (r *Run) auditAs(ctx context.Context, what string) {
 	if err := r.announce(ctx, what); err != nil {
 		r.report("warning: this run is not in the audit trail: " + hastate.Reason(err))
@@ -48,6 +48,10 @@ func (r *Run) announce(ctx context.Context, what string) error {
 		Id:    auth.ApplyPrefix + what,
 		TtlMs: uint64(announcementTTL.Milliseconds()),
 	}}
+	// On a host, the certificate is the node's.
+	if r.OnHost {
+		request.Session.Owner = r.Operator
+	}
 	_, err := call(ctx, conn, pb.NewSessionServiceClient, pb.SessionServiceClient.Put, request)
 	return err
 }

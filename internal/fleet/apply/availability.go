@@ -23,7 +23,7 @@ func (r *Run) awaitSafeToStop(ctx context.Context, h *host, servers []string) er
 func (r *Run) awaitSafeToInstall(ctx context.Context, h *host, servers []string) error {
 	// A node restarts to listen on another address.
 	rebinds := (h.installed[provision.KeepalivedFile] == "") != (h.wanted[provision.KeepalivedFile] == "")
-	if rebinds || slices.Contains(servers, h.ID) {
+	if rebinds {
 		return r.awaitSafeToStop(ctx, h, servers)
 	}
 	return r.awaitSafe(ctx, h, "", servers)

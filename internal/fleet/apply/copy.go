@@ -34,16 +34,6 @@ type sealedContent struct {
 	applied
 }
 
-// applied describes the fleet file of the last run.
-type applied struct {
-	// File is its text.
-	File string `json:"fleet_file"`
-	// Previous is the last text before that with other settings, or "".
-	Previous string `json:"previous_fleet_file,omitempty"`
-	// By is the operator who first applied File.
-	By string `json:"by"`
-}
-
 // syncRecord is the content of provision.SyncFile. It describes the copy that the directory has last
 // fetched or stored.
 type syncRecord struct {
@@ -68,6 +58,10 @@ type Copy struct {
 	// changesSecret is set if the copy on the hosts is sealed with another secret, or with none.
 	changesSecret bool
 	record        syncRecord
+	// last is the record's fleet file as it was before this run.
+	last applied
+	// stored is set once this run has stored a copy.
+	stored bool
 	// found is the ID of the newest complete copy on the hosts, or "".
 	found string
 	// holders has the IDs of the hosts that have a part of that.
@@ -227,33 +221,46 @@ func (r *Run) checkCopyUnchanged(ctx context.Context) error {
 	groups, _ := readCopies(ctx, r.hosts)
 	newest, found := r.Copy.newestGenuine(groups, r.hosts)
 	if found && newest.ID() != r.Copy.found {
-		return Error{Cause: errors.New("another apply has run since this plan was made"), Advice: "run apply again"}
+		return errPlanOutdated
 	}
 	return nil
 }
 
-// share stores the directory on the hosts, if it has changed. It needs the lock. A majority of the
-// hosts is enough.
+// share stores the directory on the hosts, with its fleet file as the one that was applied last.
 func (r *Run) share(ctx context.Context) error {
 	c := r.Copy
 	if c == nil {
 		return nil
 	}
+	return r.shareAs(ctx, readCheckout(ctx, c.dir.Path()).applying(ctx, c.last, c.dir.FleetText, r.Operator))
+}
+
+// withdraw takes back that the fleet file and its secrets were applied, after a run has failed
+// without an effect. The previous file and its successors can then be applied as usual.
+func (r *Run) withdraw(ctx context.Context) error {
+	hostsHaveIt := r.Copy != nil && r.Copy.last.File != "" && r.Copy.stored
+	if err := r.Plan.WithdrawSecrets(); err != nil || !hostsHaveIt {
+		return err
+	}
+	return r.shareAs(ctx, r.Copy.last)
+}
+
+// shareAs stores the directory on the hosts, if it has changed. It needs the lock. A majority of the
+// hosts is enough.
+func (r *Run) shareAs(ctx context.Context, file applied) error {
+	c := r.Copy
 	files, err := c.dir.SharedFiles()
 	if err != nil {
 		return err
 	}
 	defer r.markDone(actionShare)
-	if !c.isOutdated(files, r.hosts) {
+	if len(r.hosts) < seal.MinHolders || !c.isOutdated(files, r.hosts) && file.equal(c.record.applied) {
 		return nil
 	}
 
-	content := sealedContent{Files: map[string][]byte{}, applied: c.record.applied}
+	content := sealedContent{Files: map[string][]byte{}, applied: file}
 	for name, text := range files {
 		content.Files[name] = []byte(text)
-	}
-	if !sameSettings(content.File, c.dir.FleetText) {
-		content.applied = applied{File: c.dir.FleetText, Previous: content.File, By: r.Operator}
 	}
 	plain, _ := json.Marshal(content) // every field can be encoded
 	parts, err := seal.Seal(plain, c.secret, c.record.Generation+1, len(r.hosts))
@@ -277,6 +284,7 @@ func (r *Run) share(ctx context.Context) error {
 		r.report("warning: too few hosts have the directory's copy, so keep this directory, and apply from it again")
 		return context.Cause(ctx)
 	}
+	c.stored = true
 	c.found = box.ID()
 	c.changesSecret = false
 	c.holders = nil

@@ -21,22 +21,23 @@
 //     fail on a host (preflight.go).
 //  4. It derives the steps, and orders them so that the models stay available (plan.go). Those for
 //     hosts and models that have left the file are in removal.go, and those for model versions in
-//     versions.go. A change of CA is in trust.go, and the applications' bundles in app_gates.go.
+//     versions.go. A change of CA is in trust.go, and the applications' hosts in app_gates.go.
 //
 // The caller shows the steps to the operator, and calls [Run.Do] (run.go):
 //
-//  1. It takes the lock in the cluster, which keeps other operators out (lock.go).
+//  1. It waits for the lock in the cluster, which keeps other operators out (lock.go).
 //  2. It records the removed client keys, writes the directory, gives the hosts its copy, and
 //     records the new revision.
 //  3. It runs the steps in order. Before a step interrupts a host, it waits until the quorum and
 //     the models can do without that host (availability.go).
 //  4. It checks that every model serves what the file says (serving.go).
 //
-// If no cluster responds, Do first writes the directory and starts the stopped hosts. That forms
-// the cluster or restores its quorum, and only then can it take the lock.
+// If no cluster responds, Do first writes the directory, and changes the hosts until they have a
+// quorum (repair.go). Only then can it take the lock.
 //
-// [Restart], [Drain], [Resume], [Logs] and [Reset] use the same inspection, and have no steps. away.go
-// has what a run does about a host that is drained or off, and ranks.go about a server across hosts.
+// [Restart], [Drain], [Resume], [Reboot], [Logs] and [Reset] use the same inspection, and have no steps.
+// Some also work on a host, without a directory (this_host.go). away.go has what a run does about a
+// host that is drained or off, and ranks.go about a server across hosts.
 //
 // # Commands on a host
 //

@@ -13,8 +13,6 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/fleet/provision"
 	"github.com/hastate/hastate/internal/primary/spare"
 	"github.com/hastate/hastate/internal/status/condition"
@@ -23,92 +21,157 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-const (
-	// exitShuttingDown is the exit code of drainScript on a host that is about to go down.
-	exitShuttingDown = 75
-	// rebootPoll is the pause between two attempts to reach a host that reboots.
-	rebootPoll = 2 * time.Second
-)
+// Maintenance describes a drain, a resume or a reboot.
+type Maintenance struct {
+	// Host is an address or an ID. With "", it is this host for Options.OnHost, and all hosts for Reboot.
+	Host string
+	// Reason is shown to other operators while the host is drained.
+	Reason string
+	// TakeOver accepts a host that another operator has drained.
+	TakeOver bool
+	// DrainTimeout is how long a drain waits for requests and jobs.
+	DrainTimeout time.Duration
+	// ResumeTimeout is how long a host may take to boot, and to load its models.
+	ResumeTimeout time.Duration
+	// Command runs as root on each host before Reboot reboots it, unless it is "".
+	Command string
+}
 
 // Drain takes a host's model servers out of service until Resume, and returns when they have exited.
-// It waits for their requests and jobs until the timeout.
-func Drain(ctx context.Context, options Options, name string, timeout time.Duration) error {
-	r, h, err := inspectForHost(ctx, options, name)
+// It also returns the host's address.
+func Drain(ctx context.Context, options Options, m Maintenance) (address string, err error) {
+	r, h, err := inspectForHost(ctx, options, m.Host)
 	if err != nil {
-		return err
-	}
-	if err := h.checkRelease(); err != nil {
-		return err
+		return "", err
 	}
 	if h.unreachable() && !r.Force {
-		return Error{
+		return "", Error{
 			Cause:  fmt.Errorf("%s is unreachable: %w", h.Address, h.inspectErr),
 			Advice: "nothing was done: if it is already off, --force marks it as drained",
 		}
 	}
+	defer r.Close(ctx)
+	ctx, r.cancel = context.WithCancelCause(ctx)
+	defer r.cancel(nil)
+	if err := r.beginMaintenance(ctx, "host drain "+h.Address); err != nil {
+		return "", err
+	}
+	if err := r.checkOwner(h, m); err != nil {
+		return "", err
+	}
+
+	release, err := r.drain(ctx, h, m, "drain")
+	release()
+	return h.Address, err
+}
+
+// beginMaintenance connects, and takes the lock. With that, each of two drains sees the other's mark.
+func (r *Run) beginMaintenance(ctx context.Context, purpose string) (err error) {
 	if err := r.connect(ctx, 0); err != nil {
 		return Error{
 			Cause:  fmt.Errorf("the cluster does not respond: %w", err),
 			Advice: "nothing was done: see 'hactl status'",
 		}
 	}
-	defer r.Close(ctx)
-
-	// With the lock, each of two drains sees the other's mark.
-	ctx, r.cancel = context.WithCancelCause(ctx)
-	defer r.cancel(nil)
-	if err := r.takeLock(ctx); err != nil {
+	if err := r.takeLock(ctx, purpose); err != nil {
 		return err
 	}
-	if r.drained, _, err = r.cluster.drained(ctx); err != nil {
-		return err
+	if r.lock.waited && !r.OnHost {
+		inParallel(r.hosts, func(h *host) { h.inspect(ctx) })
 	}
+	r.drained, _, err = r.cluster.drained(ctx)
+	return err
+}
 
+// checkOwner refuses to touch another operator's drain, unless the operator takes it over.
+func (r *Run) checkOwner(h *host, m Maintenance) error {
+	mark, marked := r.drained[h.ID]
+	if !marked || mark.By == r.Operator || m.TakeOver {
+		return nil
+	}
+	return Error{
+		Cause:  errors.New(describeDrain(h, mark)),
+		Advice: "ask that operator, or add --take-over",
+	}
+}
+
+func describeDrain(h *host, mark revision.Drain) string {
+	if mark.By == "" {
+		return h.Address + " is drained"
+	}
+	text := fmt.Sprintf("%s was drained by %s at %s", h.Address, mark.By, mark.At.Format(time.RFC3339))
+	if mark.Reason != "" {
+		text += ": " + mark.Reason
+	}
+	return text
+}
+
+// drain needs the lock. action is its name in the audit trail. The spares that it has started stay
+// until release is called, which is never nil.
+func (r *Run) drain(ctx context.Context, h *host, m Maintenance, action string) (release func(), err error) {
+	release = func() {}
+	if err := h.checkRelease(); err != nil {
+		return release, err
+	}
 	// No spare starts for a drain that the quorum rules out.
 	if err := r.awaitDispensable(ctx, h, r.checkQuorumLasts); err != nil {
-		return err
+		return release, err
 	}
-	release := r.startSparesFor(ctx, func(group string) []string { return r.sparesElsewhere(h, group) })
-	defer release()
+	release = r.startSparesFor(ctx, func(group string) []string { return r.sparesElsewhere(h, group) })
 	if err := r.awaitDispensable(ctx, h, r.checkQuorumLasts, r.checkModelsLast); err != nil {
-		return err
+		return release, err
 	}
 	r.warnOfFailingChecks(h)
 
-	r.auditAs(ctx, "drain-"+h.ID)
-	if err := r.markDrained(ctx, h.ID, true); err != nil || h.unreachable() {
-		return err
+	r.auditAs(ctx, action+"-"+h.ID)
+	mark := revision.Drain{By: r.Operator, At: time.Now().UTC(), Reason: m.Reason}
+	if earlier := r.drained[h.ID]; earlier.By == mark.By {
+		mark.At = earlier.At
+		mark.Reason = cmp.Or(mark.Reason, earlier.Reason)
 	}
-	if err := h.change(ctx, r.report, drainScript, nil, "install-drain", "--timeout", timeout.String()); err != nil {
-		return Error{
+	if err := r.markDrained(ctx, h.ID, &mark); err != nil || h.unreachable() {
+		return release, err
+	}
+	err = h.change(ctx, r.report, drainScript, nil, "install-drain", "--timeout", m.DrainTimeout.String())
+	if err != nil {
+		return release, Error{
 			Cause:  fmt.Errorf("drain %s: %w", h.Address, err),
-			Advice: "it is marked as drained: run drain again, or 'hactl host resume " + h.Address + "'",
+			Advice: "it is marked as drained: run 'hactl host drain " + h.Address + "' again, or resume it",
 		}
 	}
-	return nil
+	return release, nil
 }
 
 // inspectForHost inspects the fleet, and returns the host with an address or ID.
 func inspectForHost(ctx context.Context, options Options, name string) (*Run, *host, error) {
-	var addresses []string
-	index := -1
-	for i, h := range options.Plan.Hosts {
-		addresses = append(addresses, h.Address)
-		if strings.EqualFold(h.Address, name) || h.ID == name {
-			index = i
-		}
-	}
-	if index < 0 {
-		return nil, nil, Error{
-			Cause:  fmt.Errorf("%s has no host %q", provision.FleetFile, name),
-			Advice: "name one of " + strings.Join(addresses, ", "),
-		}
-	}
 	r, err := inspectAllHosts(ctx, options)
 	if err != nil {
 		return nil, nil, err
 	}
-	return r, r.hosts[index], nil
+	h, err := r.hostNamed(name)
+	return r, h, err
+}
+
+// hostNamed returns the host with an address or ID. On a host, that can only be this one.
+func (r *Run) hostNamed(name string) (*host, error) {
+	isNamed := func(h *host) bool { return strings.EqualFold(h.Address, name) || h.ID == name }
+	if own := r.hosts[0]; r.OnHost && name != "" && !isNamed(own) {
+		return nil, Error{
+			Cause:  fmt.Errorf("this host is %s, and not %q", own.Address, name),
+			Advice: "run the command on that host, or add --dir with the fleet's directory",
+		}
+	}
+	var addresses []string
+	for _, h := range r.hosts {
+		if r.OnHost || isNamed(h) {
+			return h, nil
+		}
+		addresses = append(addresses, h.Address)
+	}
+	return nil, Error{
+		Cause:  fmt.Errorf("%s has no host %q", provision.FleetFile, name),
+		Advice: "name one of " + strings.Join(addresses, ", "),
+	}
 }
 
 // awaitDispensable waits until the fleet can do without a host. With Force, it only warns.
@@ -233,134 +296,24 @@ func (r *Run) sparesElsewhere(h *host, group string) (spares []string) {
 	return spares
 }
 
-// Resume starts a drained host's model servers, and returns when they serve at their former speed.
-// The timeout includes the wait for a host that reboots. With Force, a server's failure is a warning.
-func Resume(ctx context.Context, options Options, name string, timeout time.Duration) error {
-	deadline := time.Now().Add(timeout)
-	r, h, err := inspectForHost(ctx, options, name)
-	if err != nil {
-		return err
-	}
-	defer r.Close(ctx)
-	stillDrained := func(err error) error {
-		return Error{
-			Cause:  fmt.Errorf("resume %s: %w", h.Address, err),
-			Advice: "it is still marked as drained: fix that and run resume again, or add --force to accept it",
-		}
-	}
-
-	errOldFiles := fmt.Errorf("%s was away during an apply, and has old files", h.Address)
-	hasOldFiles := func() bool { return slices.Contains(r.recorded.OldFiles, h.ID) }
-	// Apply leaves a drained host out if its own node has a server, so such a host must start first.
-	canGetFiles := h.wanted.ServerConfig("").Group == ""
-
-	// The cluster may have no quorum until this host is back.
-	if r.connect(ctx, 0) == nil && hasOldFiles() && canGetFiles && !r.Force {
-		return Error{
-			Cause:  errOldFiles,
-			Advice: "nothing was done: run 'hactl apply' when ssh reaches it, and then resume again",
-		}
-	}
-	if r.connected() && !r.isDrained(h) {
-		r.report("warning: " + h.Address + " is not drained, so this only checks that its servers work")
-	}
-	if err := r.resumeServers(ctx, h, deadline); err != nil {
-		return stillDrained(err)
-	}
-	if !r.connected() {
-		if err := r.connect(ctx, settleTimeout); err != nil {
-			return stillDrained(fmt.Errorf("the cluster does not respond: %w", err))
-		}
-	}
-	switch {
-	case hasOldFiles() && r.Force:
-		r.report("warning: " + errOldFiles.Error() + ": run 'hactl apply'")
-	case hasOldFiles():
-		return Error{Cause: errOldFiles, Advice: "its nodes run again: run 'hactl apply', and then resume again"}
-	default:
-		// Only now can a server with a worker on this host begin to load.
-		patience := settleTimeout
-		isWorker := func(s provision.ServerConfig) bool { return s.Head != "" }
-		if slices.ContainsFunc(h.installed.ServerConfigs(), isWorker) {
-			patience = max(patience, time.Until(deadline))
-		}
-		err := r.awaitStatus(ctx, patience, func(status *pb.StatusResponse) error { return r.checkBack(status, h) })
-		if err != nil && !r.Force {
-			return stillDrained(err)
-		}
-	}
-	r.auditAs(ctx, "resume-"+h.ID)
-	return r.markDrained(ctx, h.ID, false)
-}
-
-// resumeServers runs the resume on the host, as soon as that is up and not about to go down.
-func (r *Run) resumeServers(ctx context.Context, h *host, deadline time.Time) error {
-	for waiting := false; ; waiting = true {
-		err := cmp.Or(h.inspectErr, h.checkRelease())
-		if err == nil {
-			left := max(time.Second, time.Until(deadline).Round(time.Second))
-			err = h.change(ctx, r.report, drainScript, nil,
-				"install-resume", "--timeout", left.String(), fmt.Sprint("--force=", r.Force))
-		}
-		isDown := exitCode(err) == exitSSH || exitCode(err) == exitShuttingDown
-		if !isDown {
-			return err
-		}
-		if time.Now().After(deadline) {
-			return fmt.Errorf("it has not come back: %w", err)
-		}
-		if !waiting {
-			r.report(
-				fmt.Sprintf("%s: waiting up to %v for it to boot", h.Address, time.Until(deadline).Round(time.Second)),
-			)
-		}
-		if err := retry.Sleep(ctx, rebootPoll); err != nil {
-			return context.Cause(ctx)
-		}
-		h.inspect(ctx)
-	}
-}
-
-// checkBack returns an error unless the cluster sees the host's nodes, and can use its servers.
-func (r *Run) checkBack(status *pb.StatusResponse, h *host) error {
-	if err := checkJoined(status, []string{h.ID}); err != nil {
-		return err
-	}
-	for _, installed := range h.installed.ServerConfigs() {
-		if err := checkJoined(status, []string{installed.NodeID}); err != nil {
-			return err
-		}
-		id := cmp.Or(installed.Head, installed.NodeID)
-		server := findServer(status, installed.Group, id)
-		isAway := func(other *host) bool { return other != h && (r.isDrained(other) || other.unreachable()) }
-		switch {
-		case slices.ContainsFunc(r.hostsOfRanks(id), isAway): // it starts when its last host is back
-		case spare.StateOf(server) == spare.Failed || condition.Of(server).Ejects():
-			return fmt.Errorf("%s does not work: %s", id, server.GetReason())
-		case adapter.Suspended(server) == "" && !takesRequests(status, server):
-			return errors.New(strings.TrimSuffix(id+" takes no requests yet: "+server.GetReason(), ": "))
-		}
-	}
-	return nil
-}
-
 // drained returns the marks in the store, and their session, which may be nil.
 func (c cluster) drained(ctx context.Context) (revision.Drained, *pb.Session, error) {
 	record, err := c.get(ctx, revision.DrainedSession)
 	return revision.ParseDrained(record.GetValue()), record, err
 }
 
-// markDrained sets or removes a host's mark in the store.
-func (r *Run) markDrained(ctx context.Context, hostID string, drained bool) error {
+// markDrained sets a host's mark in the store and in r.drained, or with nil removes it.
+func (r *Run) markDrained(ctx context.Context, hostID string, mark *revision.Drain) error {
 	err := r.retryFor(ctx, recoveryTimeout, func() error {
 		marks, old, err := r.cluster.drained(ctx)
-		if _, isMarked := marks[hostID]; err != nil || isMarked == drained {
+		if _, isMarked := marks[hostID]; err != nil || !isMarked && mark == nil {
 			return err
 		}
 		delete(marks, hostID)
-		if drained {
-			marks[hostID] = revision.Drain{By: r.Operator, At: time.Now().UTC()}
+		if mark != nil {
+			marks[hostID] = *mark
 		}
+		r.drained = marks
 		return r.cluster.compareAndSwap(ctx, old, &pb.Session{Id: revision.DrainedSession, Value: marks.Encode()})
 	})
 	if err != nil {

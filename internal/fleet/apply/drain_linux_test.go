@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 func (m *machine) drainOrResume(command string) error {
@@ -58,12 +57,18 @@ func (s *site) powerOff(address string) (boot func()) {
 
 func (s *site) settle() { _ = retry.Sleep(s.t.Context(), 30*time.Second) } // fake time
 
+func maintenanceOf(host string) Maintenance {
+	return Maintenance{Host: host, DrainTimeout: time.Minute, ResumeTimeout: time.Minute}
+}
+
 func (s *site) drain(file, host string) error {
-	return Drain(s.t.Context(), s.options(file), host, time.Minute)
+	_, err := Drain(s.t.Context(), s.options(file), maintenanceOf(host))
+	return err
 }
 
 func (s *site) resume(file, host string) error {
-	return Resume(s.t.Context(), s.options(file), host, time.Minute)
+	_, err := Resume(s.t.Context(), s.options(file), maintenanceOf(host))
+	return err
 }
 
 func TestDrain_SurvivesRebootAndApply(t *testing.T) {
@@ -199,10 +204,7 @@ func TestDrain_WarnsAndIsAudited(t *testing.T) {
 		expectNoWarning(Restart(t.Context(), s.options(file), "chat", nil))
 		expectNoWarning(s.drain(file, "10.0.0.2"))
 
-		trail, err := call(t.Context(), s.inspect(file).cluster,
-			pb.NewAuditServiceClient, pb.AuditServiceClient.ListAudit, &pb.ListAuditRequest{})
-		must(t, err)
-		expectText(t, trail, "apply/drain-10.0.0.1", "apply/resume-10.0.0.1", "apply/restart-chat")
+		expectText(t, s.auditTrail(s.dir), "drain host=10.0.0.1", "resume host=10.0.0.1", "restart model=chat")
 	})
 }
 
@@ -225,7 +227,8 @@ func TestDrain_HostMissesAnApply(t *testing.T) {
 		expectText(t, s.resume(file, "10.0.0.1"), "has old files")
 		forced := s.options(file)
 		forced.Force = true
-		must(t, Resume(t.Context(), forced, "10.0.0.1", time.Minute))
+		_, err := Resume(t.Context(), forced, maintenanceOf("10.0.0.1"))
+		must(t, err)
 		expectText(t, s.progress, "has old files: run 'hactl apply'")
 		must(t, s.apply(t.Context(), file))
 		s.settle()
@@ -245,7 +248,8 @@ func TestDrain_RefusesTheLastServerUnlessForced(t *testing.T) {
 
 		forced := s.options(file)
 		forced.Force = true
-		must(t, Drain(t.Context(), forced, "10.0.0.1", time.Minute))
+		_, err := Drain(t.Context(), forced, maintenanceOf("10.0.0.1"))
+		must(t, err)
 		s.settle()
 		// The outage is real, so status does not hide it.
 		expectText(t, s.inspect(file).status.GetProblems(), "group chat has no primary")
@@ -264,7 +268,7 @@ func TestDrain_OnlyOneOfTwoAtOnce(t *testing.T) {
 		for i, host := range []string{"10.0.0.1", "10.0.0.2"} {
 			options := s.options(file)
 			options.Progress = ignore
-			drains.Go(func() { errs[i] = Drain(t.Context(), options, host, time.Minute) })
+			drains.Go(func() { _, errs[i] = Drain(t.Context(), options, maintenanceOf(host)) })
 		}
 		drains.Wait()
 		if (errs[0] == nil) == (errs[1] == nil) {

@@ -18,8 +18,10 @@ import (
 type Purpose int
 
 const (
-	// ToRead is for a command that leaves the fleet's configuration as it is.
+	// ToRead brings the directory up to date, and does no more.
 	ToRead Purpose = iota
+	// ToOperate is satisfied with an outdated directory if the operator lacks the seal_secret.
+	ToOperate
 	// ToReadLogs is satisfied with an outdated directory, so that it waits for no other host.
 	ToReadLogs
 	// ToApply also refuses a fleet file that would undo a change, unless Options.Overwrite is set.
@@ -34,6 +36,10 @@ func Fetch(ctx context.Context, options Options, dir *provision.Directory, purpo
 		return nil, nil //nolint:nilnil // see Options.Copy
 	}
 	secret, err := dir.SealSecret()
+	// Without the secret, an operator can still work with what the directory has.
+	if err != nil && purpose == ToOperate && !dir.IsNew() {
+		return nil, nil //nolint:nilnil // see Options.Copy
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -88,6 +94,7 @@ func Fetch(ctx context.Context, options Options, dir *provision.Directory, purpo
 	if err == nil && purpose == ToApply {
 		err = dir.CheckKeysAgainst(c.record.File)
 	}
+	c.last = c.record.applied
 	if err != nil || c.record.ID == "" {
 		return c, err
 	}

@@ -3,100 +3,123 @@
 package apply
 
 import (
-	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"os/exec"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/fleet/provision"
 )
 
-// maxCommits is how many versions of the fleet file are searched in Git.
-const maxCommits = "200"
+// maxCommits is how many commits of the fleet file are searched, and remembered.
+const maxCommits = 200
 
-// checkFleetFile refuses a fleet file unless it is known to include the one that was applied last.
-func (c *Copy) checkFleetFile(ctx context.Context, r *Run, last applied, purpose Purpose) error {
-	if purpose != ToApply || r.Overwrite || last.File == "" {
-		return nil
-	}
-	undone := undoneLines(c.record.Base, last, c.dir.FleetText)
-	if len(undone) == 0 || isInGitHistory(ctx, c.dir.Path(), last.File) {
-		return nil
-	}
-	return Error{
-		Cause: fmt.Errorf("this %s is older than the fleet, or has diverged: it would undo what %s has applied:\n%s",
-			provision.FleetFile, last.By, strings.Join(undone, "\n")),
-		Advice: "nothing was done: pull the file that was applied last, with its Git history, and make your change " +
-			"there; if you mean to undo that, add --overwrite",
-	}
+// applied describes the fleet file of the last run.
+type applied struct {
+	// File is its text.
+	File string `json:"fleet_file"`
+	// By is the operator who first applied File.
+	By string `json:"by"`
+	// Committed is set if File is in a commit.
+	Committed bool `json:"committed,omitempty"`
+	// Older are the commits of the fleet file that File comes after. One of them may have the same
+	// text, if a change has been reverted since.
+	Older []string `json:"older_commits,omitempty"`
 }
 
-// settingLines counts the lines of a fleet file, except comments and empty ones.
-func settingLines(text string) map[string]int {
-	counts := map[string]int{}
-	for line := range strings.Lines(string(input.Text([]byte(text)))) {
-		if trimmed := strings.TrimSpace(line); trimmed != "" && !strings.HasPrefix(trimmed, "#") {
-			counts[strings.TrimRight(line, " \t\r\n")]++
-		}
+// checkout is the history of a directory's fleet file in Git. It has no commits without Git.
+type checkout struct {
+	dir string
+	// commits are those that have changed the file, newest first.
+	commits []string
+}
+
+func readCheckout(ctx context.Context, dir string) checkout {
+	c := checkout{dir: dir}
+	c.commits = strings.Fields(c.git(ctx, "rev-list", "--full-history", "--topo-order",
+		"--max-count="+strconv.Itoa(maxCommits), "HEAD", "--", provision.FleetFile))
+	return c
+}
+
+// git returns the output of a command, which is empty if it fails.
+func (c checkout) git(ctx context.Context, args ...string) string {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	output, _ := exec.CommandContext(ctx, "git", append([]string{"-C", c.dir}, args...)...).Output()
+	return string(output)
+}
+
+// has reports whether the fleet file of a commit has the settings of a text.
+func (c checkout) has(ctx context.Context, commit, text string) bool {
+	return sameSettings(c.git(ctx, "show", commit+":./"+provision.FleetFile), text)
+}
+
+// follows reports whether the checkout has the commit of an applied file, or one that stands for it,
+// as after a squash merge.
+func (c checkout) follows(ctx context.Context, last applied) bool {
+	return slices.ContainsFunc(c.commits, func(commit string) bool {
+		return !slices.Contains(last.Older, commit) && c.has(ctx, commit, last.File)
+	})
+}
+
+// applying returns the record after an operator has applied a text from the checkout.
+func (c checkout) applying(ctx context.Context, last applied, text, operator string) applied {
+	next := applied{File: text, By: operator, Older: c.commits}
+	if len(c.commits) > 0 && c.has(ctx, c.commits[0], text) {
+		next.Committed = true
+		next.Older = c.commits[1:]
 	}
-	return counts
+	if !sameSettings(last.File, text) {
+		return next
+	}
+
+	// The same settings may come from an older checkout, which must not turn the record back.
+	isKnown := func(commit string) bool { return slices.Contains(last.Older, commit) }
+	older := slices.Concat(slices.DeleteFunc(slices.Clone(next.Older), isKnown), last.Older)
+	last.Older = older[:min(len(older), maxCommits)]
+	last.Committed = last.Committed || next.Committed
+	return last
+}
+
+func (a applied) equal(other applied) bool {
+	return a.File == other.File && a.Committed == other.Committed && slices.Equal(a.Older, other.Older)
+}
+
+// checkFleetFile refuses a fleet file unless it is known to come after the one that was applied last.
+func (c *Copy) checkFleetFile(ctx context.Context, r *Run, last applied, purpose Purpose) error {
+	if purpose != ToApply || r.Overwrite || last.File == "" || sameSettings(last.File, c.dir.FleetText) {
+		return nil
+	}
+	own := readCheckout(ctx, c.dir.Path())
+	// Without commits to compare, the file is taken for an edit of the one that the directory had.
+	commitsDecide := last.Committed && len(own.commits) > 0
+	if !commitsDecide && sameSettings(c.record.Base, last.File) || own.follows(ctx, last) {
+		return nil
+	}
+
+	advice := "pull the commit that was applied last, with its history (fetch-depth: 0), and make your change there"
+	if len(own.commits) == 0 || !last.Committed {
+		advice = "get the file that was applied last, run 'hactl login' with it, and then make your change"
+	}
+	return Error{
+		Cause: fmt.Errorf("this %s is older than the fleet, or has diverged: it would undo what %s has applied",
+			provision.FleetFile, last.By),
+		Advice: "nothing was done: " + advice + "; if you mean to replace that file, add --overwrite",
+	}
 }
 
 // sameSettings reports whether two fleet files differ only in comments, empty lines and line ends.
 func sameSettings(a, b string) bool {
 	significant := func(text string) (lines []string) {
 		for line := range strings.Lines(string(input.Text([]byte(text)))) {
-			lines = slices.AppendSeq(lines, maps.Keys(settingLines(line)))
+			if trimmed := strings.TrimSpace(line); trimmed != "" && !strings.HasPrefix(trimmed, "#") {
+				lines = append(lines, strings.TrimRight(line, " \t\r\n"))
+			}
 		}
 		return lines
 	}
 	return slices.Equal(significant(a), significant(b))
-}
-
-// undoneLines describes what the fleet has changed since base, and local lacks. Without a base, as
-// in a fresh clone, every line counts as such a change, and so does what the last run has removed.
-func undoneLines(base string, last applied, local string) (undone []string) {
-	current := settingLines(last.File)
-	own := settingLines(local)
-	addedSince := settingLines(base)
-	removedSince := settingLines(cmp.Or(base, last.Previous))
-
-	for _, line := range slices.Sorted(maps.Keys(current)) {
-		if current[line] > addedSince[line] && own[line] < current[line] {
-			undone = append(undone, "the fleet has another "+keyOf(line))
-		}
-	}
-	for _, line := range slices.Sorted(maps.Keys(removedSince)) {
-		if current[line] < removedSince[line] && own[line] > current[line] {
-			undone = append(undone, "the fleet no longer has this "+keyOf(line))
-		}
-	}
-	return slices.Compact(undone)
-}
-
-// keyOf names a line without its value, which may be a secret.
-func keyOf(line string) string {
-	key, _, found := strings.Cut(strings.TrimSpace(line), ":")
-	if !found || strings.ContainsAny(key, " =") {
-		return "line in a list or a command"
-	}
-	return fmt.Sprintf("line %q", key+": ...")
-}
-
-// isInGitHistory reports whether the directory's checkout descends from a commit with this fleet file.
-func isInGitHistory(ctx context.Context, dir, text string) bool {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	git := func(args ...string) string {
-		output, _ := exec.CommandContext(ctx, "git", append([]string{"-C", dir}, args...)...).Output()
-		return string(output) // it is empty without Git
-	}
-	commits := git("rev-list", "--full-history", "--max-count="+maxCommits, "HEAD", "--", provision.FleetFile)
-	return slices.ContainsFunc(strings.Fields(commits), func(commit string) bool {
-		return sameSettings(git("show", commit+":./"+provision.FleetFile), text)
-	})
 }

@@ -26,13 +26,15 @@ import (
 
 var sequences = flag.Uint64("sequences", 0, "how many sequences of ten edits TestRandomEdits makes")
 
-// weights returns the directories that the ready servers of chat have loaded.
+// weights returns the directories that the ready servers of chat or default have loaded.
 func (s *site) weights() (loaded []string) {
 	var servers []*imitatedServer
 	s.mu.Lock()
 	for _, m := range s.machines {
-		if running := m.nodes["chat-1"]; running != nil {
-			servers = append(servers, running.server)
+		for dir, running := range m.nodes {
+			if dir == "chat-1" || running.server.Group == "default" {
+				servers = append(servers, running.server)
+			}
 		}
 	}
 	s.mu.Unlock()

@@ -41,6 +41,8 @@ type host struct {
 	leftover string
 	// pkg is the package that fits the host, or nil.
 	pkg *Package
+	// pkgVersion is the version of the hanode in pkg, if the host has tried that.
+	pkgVersion string
 	// clockOffset is the least by which the host's clock is ahead, or behind if it is negative.
 	clockOffset time.Duration
 	// failedChecks are the questions for checkScript that have failed on the host.

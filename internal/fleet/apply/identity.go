@@ -109,10 +109,11 @@ func (r *Run) clearSteps() (steps []Step) {
 			continue
 		}
 		steps = append(steps, Step{
-			Action:  actionClear,
-			Target:  h.Address,
-			Summary: "set the unused node " + h.leftover + " aside",
-			do:      func(ctx context.Context) error { return h.change(ctx, r.report, setAsideScript, nil) },
+			Action:         actionClear,
+			Target:         h.Address,
+			Summary:        "set the unused node " + h.leftover + " aside",
+			needsNoCluster: true,
+			do:             func(ctx context.Context) error { return h.change(ctx, r.report, setAsideScript, nil) },
 		})
 	}
 	return steps

@@ -132,6 +132,9 @@ type machine struct {
 	checkFails atomic.Bool
 	// parts are those of the directory's sealed copies, by ID.
 	parts map[string]string
+	// boots counts the reboots, and commands has what the operator has run before them.
+	boots    int
+	commands []string
 	// bundle is that of an application gate.
 	bundle provision.Files
 }
@@ -168,9 +171,16 @@ func (s *site) options(file string) Options {
 	must(s.t, os.WriteFile(filepath.Join(s.dir, provision.FleetFile), []byte(file), 0o600))
 	plan, err := provision.NewPlan(provision.Request{Dir: s.dir})
 	must(s.t, err)
+	options := s.optionsWithoutPlan()
+	options.Plan = plan
+	options.Write = plan.Write
+	return options
+}
+
+func (s *site) optionsWithoutPlan() Options {
 	s.progress = nil
 	return Options{
-		Plan: plan, Write: plan.Write, TLS: s.adminTLS, Operator: "test", standIn: s.run,
+		TLS: s.adminTLS, Operator: "test", standIn: s.run,
 		Rollout:         &pb.RolloutPlan{BakeMs: 1000, StepMs: 90_000},
 		DescribeRollout: describe.RolloutProgress,
 		Progress: func(line string) {
@@ -220,6 +230,11 @@ func (s *site) run(ctx context.Context, address string, program []string, stdin 
 	case program[2] == checkScript:
 		_, err = io.WriteString(stdout, m.failing)
 		return err
+	case program[2] == tryPackageScript && bytes.HasPrefix(stdin, []byte("v")): // it consists of its version
+		_, err = fmt.Fprintf(stdout, "version hanode %s\n", stdin)
+		return err
+	case program[2] == leaderScript:
+		return m.reportQuorum(ctx, stdout)
 	case program[0] == "sh":
 		return m.runTeamScript(program[2], program[4:], stdin, stdout)
 	}
@@ -241,7 +256,7 @@ func (s *site) run(ctx context.Context, address string, program []string, stdin 
 func (m *machine) describe() string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	text := factsBegin + "\nversion hanode test\nmachine " + m.root + "\n" + m.facts + "active"
+	text := factsBegin + fmt.Sprintln("\nversion hanode test\nmachine", m.root, m.boots) + m.facts + "active"
 	for dir := range m.nodes {
 		text += " " + provision.ServerConfig{Dir: dir}.Unit() + ".service"
 	}
@@ -282,8 +297,12 @@ func (m *machine) change(script string, args []string, stdin []byte) error {
 		}
 	case drainScript:
 		return m.drainOrResume(args[0])
-	case trustScript:
+	case replaceScript:
 		return m.replaceTrust(stdin)
+	case commandScript:
+		return m.runCommand(string(stdin))
+	case rebootScript:
+		return m.reboot()
 	case reloadScript:
 		return m.install(m.files)
 	case restartScript:
@@ -334,7 +353,7 @@ func (m *machine) install(files provision.Files) error {
 	}
 
 	dirs := append(files.Servers(), "")
-	if m.nodes[""] == nil {
+	if m.nodes[""] == nil || previous.HasServerInHostNode() {
 		slices.Reverse(dirs)
 	}
 	for _, dir := range dirs {

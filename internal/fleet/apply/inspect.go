@@ -45,15 +45,15 @@ func Inspect(ctx context.Context, options Options) (r *Run, err error) {
 		return r, err
 	}
 	if err := r.checkHistory(); err != nil {
-		return r, err
+		// Another run may have begun since the directory was fetched.
+		return r, cmp.Or(r.checkCopyUnchanged(ctx), err)
 	}
 	if err := r.choosePackages(ctx); err != nil {
 		return r, err
 	}
-	if err := r.refuseOlderPackage(); err != nil {
-		return r, err
-	}
-	if err := r.preflight(ctx); err != nil {
+	// The checks find out which release a package has.
+	err = r.preflight(ctx)
+	if err := cmp.Or(r.refuseOlderPackage(), err); err != nil {
 		return r, err
 	}
 	return r, r.planSteps(ctx)
@@ -62,6 +62,9 @@ func Inspect(ctx context.Context, options Options) (r *Run, err error) {
 // inspectAllHosts returns a run that knows its hosts, and not yet the cluster.
 func inspectAllHosts(ctx context.Context, options Options) (*Run, error) {
 	r := &Run{Options: options}
+	if r.OnHost {
+		return r, r.inspectThisHost(ctx)
+	}
 	if err := r.listHosts(); err != nil {
 		return r, err
 	}
@@ -171,10 +174,10 @@ func (r *Run) checkCAs() error {
 }
 
 // inspectCluster connects to the cluster. The run goes on without one if there is none yet, or if
-// starting the stopped hosts may bring it back.
+// it is down.
 func (r *Run) inspectCluster(ctx context.Context) error {
 	var connectErr error
-	if r.clusterMayExist() {
+	if r.clusterMayExist() && !r.allExpired() {
 		connectErr = r.connectOnce(ctx)
 		// Starting hosts would not fix a denied certificate, or a canceled run.
 		if connectErr == nil || auth.Denied(connectErr) || ctx.Err() != nil {
@@ -182,19 +185,11 @@ func (r *Run) inspectCluster(ctx context.Context) error {
 		}
 	}
 
-	// No cluster responds. Without Force, go on only if starting hosts can change that.
-	r.Starts = true
-	if r.Force {
-		return nil
-	}
-	if r.Unreachable() != nil {
-		return nil // preflight reports it, with whatever else is wrong
-	}
-	hasHostsToStart := slices.ContainsFunc(r.hosts, func(h *host) bool { return !h.running() })
-	if connectErr != nil && !hasHostsToStart {
+	r.Starts = !slices.ContainsFunc(r.hosts, (*host).hasClusterData)
+	if connectErr != nil && !r.Force && r.hostsHaveLeader(ctx) {
 		return Error{
-			Cause:  fmt.Errorf("the cluster does not respond: %w", connectErr),
-			Advice: "nothing was done: see 'hactl status'; if this change is the fix, add --force",
+			Cause:  fmt.Errorf("the cluster runs, but does not respond to this machine: %w", connectErr),
+			Advice: "nothing was done: see 'hactl status'; to change the hosts regardless, add --force",
 		}
 	}
 	return nil

@@ -17,7 +17,7 @@ import (
 
 // LogQuery selects logs.
 type LogQuery struct {
-	// Name is a model, a host, a server, or a node's ID.
+	// Name is a model, a host, a server, or a node's ID. With "", all nodes are selected.
 	Name string
 	// Lines is how many of the last lines each log shows.
 	Lines  int
@@ -28,18 +28,7 @@ type LogQuery struct {
 // needs no cluster, and also shows a server whose install has failed.
 func Logs(ctx context.Context, options Options, query LogQuery) error {
 	r := &Run{Options: options}
-	if err := r.listHosts(); err != nil {
-		return err
-	}
-	r.leaving = nil
-	r.hosts = slices.DeleteFunc(r.hosts, func(h *host) bool { return len(query.nodesOn(h)) == 0 })
-	if len(r.hosts) == 0 {
-		return Error{
-			Cause:  fmt.Errorf("%s has no model, host or server %q", provision.FleetFile, query.Name),
-			Advice: "use a name from 'hactl status'",
-		}
-	}
-	if err := r.inspectHosts(ctx); err != nil {
+	if err := r.inspectForLogs(ctx, query); err != nil {
 		return err
 	}
 
@@ -66,14 +55,40 @@ func Logs(ctx context.Context, options Options, query LogQuery) error {
 	return cmp.Or(err, r.Unreachable())
 }
 
+// inspectForLogs sets r.hosts to the hosts that have a selected node, and inspects only those.
+func (r *Run) inspectForLogs(ctx context.Context, query LogQuery) error {
+	place := provision.FleetFile
+	if r.OnHost {
+		if err := r.inspectThisHost(ctx); err != nil {
+			return err
+		}
+		r.hosts = r.hosts[:1]
+		place = "this host"
+	} else if err := r.listHosts(); err != nil {
+		return err
+	}
+
+	r.leaving = nil
+	r.hosts = slices.DeleteFunc(r.hosts, func(h *host) bool { return len(query.nodesOn(h)) == 0 })
+	switch {
+	case len(r.hosts) == 0:
+		return Error{
+			Cause:  fmt.Errorf("%s has no model, host or server %q", place, query.Name),
+			Advice: "use a name from 'hactl status'",
+		}
+	case r.OnHost:
+		return nil
+	}
+	return r.inspectHosts(ctx)
+}
+
 // nodesOn returns the selected nodes of a host.
 func (q LogQuery) nodesOn(h *host) []provision.ServerConfig {
-	nodes := h.wanted.ServerConfigs()
-	if len(nodes) == 0 || nodes[0].NodeID != h.ID {
-		nodes = append(nodes, provision.ServerConfig{NodeID: h.ID})
-	}
-	return slices.DeleteFunc(nodes, func(s provision.ServerConfig) bool {
-		return !slices.Contains([]string{h.Address, s.NodeID, s.Group, s.Dir}, q.Name)
+	own := h.installed.ServerConfig("") // it has a server in the older layout
+	own.NodeID = h.ID
+	nodes := slices.DeleteFunc(h.wanted.ServerConfigs(), func(s provision.ServerConfig) bool { return s.Dir == "" })
+	return slices.DeleteFunc(append(nodes, own), func(s provision.ServerConfig) bool {
+		return q.Name != "" && !slices.Contains([]string{h.Address, s.NodeID, s.Group, s.Dir}, q.Name)
 	})
 }
 

@@ -4,6 +4,8 @@ package apply
 
 import (
 	"errors"
+	"fmt"
+	"slices"
 
 	"github.com/hastate/hastate/internal/fleet/provision"
 	"github.com/hastate/hastate/internal/state/feature"
@@ -41,7 +43,15 @@ func (r *Run) refuseOlderPackage() error {
 			return Error{Cause: err, Advice: "nothing was done: to go back, start a new cluster from an earlier backup"}
 		}
 	}
+	downgrades := slices.ContainsFunc(r.hosts, (*host).isDowngraded)
 	for _, h := range r.hosts {
+		// The earlier release may not be able to end the drain.
+		if downgrades && r.isDrained(h) && !r.Force {
+			return Error{
+				Cause:  fmt.Errorf("this is a downgrade, and %s is drained", h.Address),
+				Advice: "nothing was done: first run 'hactl host resume " + h.Address + "'",
+			}
+		}
 		if err := h.checkRelease(); err != nil && h.pkg == nil {
 			return Error{Cause: err, Advice: "nothing was done: that host has no node yet, so add --package or --build"}
 		}

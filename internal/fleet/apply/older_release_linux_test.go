@@ -87,7 +87,7 @@ func TestOlderRelease_BelowTheFeatureLevel(t *testing.T) {
 	}{
 		{"hastate_0.7.0_linux_amd64.deb", feature.Level4, false},
 		{"hastate_0.7.0_linux_amd64.deb", feature.Level5, true},
-		{"hastate_0.7.0~devel_linux_amd64.deb", feature.Level5, false},
+		{"hastate_0.7.0~devel_linux_amd64.deb", feature.Level5, true},
 		{"hastate-0.8.0-1.x86_64.rpm", feature.Level5, false},
 	} {
 		r := &Run{status: &pb.StatusResponse{FeatureLevels: &pb.FeatureLevels{Cluster: test.level}}}
@@ -96,4 +96,37 @@ func TestOlderRelease_BelowTheFeatureLevel(t *testing.T) {
 			t.Errorf("%+v: %v", test, err)
 		}
 	}
+}
+
+func TestDowngrade_IsNamedAndChecked(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t)
+		file := chatFile("v1", "") + "app_gates: [10.0.0.4]\n"
+		must(t, s.apply(t.Context(), file))
+		for _, m := range s.machines {
+			m.facts = "version hanode v0.10.0\npackaged yes\n"
+		}
+		// The hanode in a package counts, and not the package's name.
+		plan := func(version string) ([]Step, error) {
+			options := s.options(file)
+			options.Packages = []*Package{newPackage("hastate_0.1.0.rpm", []byte(version))}
+			r, err := Inspect(t.Context(), options)
+			r.Close(t.Context())
+			return r.Steps, err
+		}
+
+		steps, err := plan("v0.9.0")
+		must(t, err)
+		expectText(t, steps, "10.0.0.1 downgrade from v0.10.0 to v0.9.0", "10.0.0.4 downgrade from", "reload its gate")
+		_, err = plan("v0.7.0")
+		expectText(t, err, "supports only feature level 4")
+
+		must(t, s.drain(file, "10.0.0.2"))
+		_, err = plan("v0.9.0")
+		expectText(t, err, "this is a downgrade, and 10.0.0.2 is drained")
+		steps, err = plan("v0.11.0")
+		must(t, err)
+		expectText(t, steps, "10.0.0.4 install hastate_0.1.0.rpm over v0.10.0")
+	})
 }

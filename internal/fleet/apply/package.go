@@ -25,7 +25,8 @@ type Package struct {
 	format string
 	// architecture has Go's spelling. It is "" if it is not known.
 	architecture string
-	// version is that of a .deb. For an .rpm it is the name, which usually has the version.
+	// version is that of a .deb. For an .rpm it is the name, which usually has the version. Once a host
+	// has tried the package, it is that of the hanode in it.
 	version string
 	// checksum is the SHA-256 of data, in hexadecimal.
 	checksum string
@@ -75,32 +76,39 @@ func (h *host) fits(p *Package) bool {
 	return agree(p.format, h.facts["format"]) && agree(p.architecture, h.architecture())
 }
 
-// choosePackages gives each host the last package that fits it. If none does, it builds one from
-// the checkout. preflight reports a host that is left without.
+// choosePackages gives each reachable host its package. preflight reports a host that is left without.
 func (r *Run) choosePackages(ctx context.Context) error {
 	for _, h := range r.hosts {
-		if h.unreachable() {
-			continue
+		if err := r.choosePackage(ctx, h); err != nil {
+			return err
 		}
-		for _, p := range r.Packages {
-			if h.fits(p) {
-				h.pkg = p
-			}
-		}
-		if h.pkg != nil || r.Checkout == "" || h.facts["format"] != ".deb" {
-			continue
-		}
-
-		r.report("building the package for " + h.architecture())
-		name, data, err := debpackage.Build(ctx, r.Checkout, h.architecture())
-		if err != nil {
-			return Error{Cause: err, Advice: "nothing was done: --build needs Go, and a checkout of hastate"}
-		}
-		h.pkg = newPackage(name, data)
-		h.pkg.architecture = h.architecture()
-		h.pkg.built = true
-		r.Packages = append(r.Packages, h.pkg)
 	}
+	return nil
+}
+
+// choosePackage gives a host the last package that fits it. If none does, it builds one from the checkout.
+func (r *Run) choosePackage(ctx context.Context, h *host) error {
+	if h.unreachable() {
+		return nil
+	}
+	for _, p := range r.Packages {
+		if h.fits(p) {
+			h.pkg = p
+		}
+	}
+	if h.pkg != nil || r.Checkout == "" || h.facts["format"] != ".deb" {
+		return nil
+	}
+
+	r.report("building the package for " + h.architecture())
+	name, data, err := debpackage.Build(ctx, r.Checkout, h.architecture())
+	if err != nil {
+		return Error{Cause: err, Advice: "nothing was done: --build needs Go, and a checkout of hastate"}
+	}
+	h.pkg = newPackage(name, data)
+	h.pkg.architecture = h.architecture()
+	h.pkg.built = true
+	r.Packages = append(r.Packages, h.pkg)
 	return nil
 }
 
@@ -133,6 +141,19 @@ func (r *Run) keepBuiltPackages() error {
 // another version is installed by hand.
 func (h *host) needsPackage() bool {
 	return h.pkg != nil && h.facts["package"] != h.pkg.checksum+" "+h.facts["version"]
+}
+
+// isDowngraded reports whether the host gets an earlier release than it has.
+func (h *host) isDowngraded() bool {
+	return h.needsPackage() && provision.IsOlderRelease(h.pkg.version, h.version())
+}
+
+// describePackage says what installPackage does to a host that has hastate.
+func (h *host) describePackage() string {
+	if h.isDowngraded() {
+		return fmt.Sprintf("downgrade from %s to %s with %s", h.version(), h.pkg.version, h.pkg.name)
+	}
+	return "install " + h.pkg.name + " over " + h.version()
 }
 
 // installPackage installs the package, and reloads the host's nodes if they are running.

@@ -10,12 +10,13 @@ import (
 	"strings"
 
 	"github.com/hastate/hastate/internal/fleet/provision"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // Step is one item of the plan.
 type Step struct {
 	// Action is write, record, clear, start, upgrade, rollout, install, promote, demote, remove,
-	// revoke, delete, share, trust, distrust or deliver.
+	// revoke, delete, share, trust, distrust, renew or deliver.
 	Action string `json:"action"`
 	// Target is a host's address, a group, the directory or "cluster".
 	Target  string             `json:"target"`
@@ -25,15 +26,14 @@ type Step struct {
 
 	// host is the host that a start, an upgrade or an install changes. It is nil for other actions.
 	host *host
+	// needsNoCluster is set if the step prepares a host, so that it may precede the cluster.
+	needsNoCluster bool
 	// do carries the step out. It is nil for write, share and record, which Run.begin does.
 	do func(context.Context) error
 }
 
 // changesHost reports whether the step is a start, an upgrade or an install.
 func (s Step) changesHost() bool { return s.host != nil }
-
-// needsNoCluster reports whether the step prepares the hosts, so that it may precede the cluster.
-func (s Step) needsNoCluster() bool { return s.Action == actionClear || s.Action == actionTrust }
 
 // The values of Step.Action.
 const (
@@ -52,11 +52,12 @@ const (
 	actionShare    = "share"
 	actionTrust    = "trust"
 	actionDistrust = "distrust"
+	actionRenew    = "renew"
 	actionDeliver  = "deliver"
 )
 
-// planSteps sets r.Steps. Lost hosts are removed first and new ones started next, which restores
-// the redundancy that the other steps need. Upgrades precede installs, whose files may need the new
+// planSteps sets r.Steps. Expired certificates are replaced first. Lost hosts are removed and new ones
+// started next, which restores the redundancy that the other steps need. Upgrades precede installs, whose files may need the new
 // version. Rollouts precede them too, so that an install never changes a model's version.
 func (r *Run) planSteps(ctx context.Context) error {
 	lost, leaving, err := r.removalSteps()
@@ -70,13 +71,13 @@ func (r *Run) planSteps(ctx context.Context) error {
 	}
 	first, firstErr := r.firstSteps(ctx)
 	cleanup, cleanupErr := r.cleanupSteps(ctx)
-	bundles, bundlesErr := r.bundleSteps(ctx)
+	expiredGates, gates, gatesErr := r.gateSteps(ctx)
 	trust, distrust := r.trustSteps()
 	r.Steps = slices.Concat(
-		first, trust, r.clearSteps(), lost, starts, upgrades, rollouts, r.installSteps(), r.voteSteps(), leaving,
-		bundles, cleanup, distrust,
+		first, trust, r.renewSteps(), expiredGates, r.clearSteps(), lost, starts, upgrades, rollouts, r.installSteps(),
+		r.voteSteps(), leaving, gates, cleanup, distrust,
 	)
-	return errors.Join(firstErr, cleanupErr, bundlesErr)
+	return errors.Join(firstErr, cleanupErr, gatesErr)
 }
 
 // firstSteps describes what Do does before it changes a host: it writes the directory, and records
@@ -130,7 +131,7 @@ func (r *Run) startAndUpgradeSteps() (starts, upgrades []Step) {
 		case !h.running():
 			starts = append(starts, r.startStep(h))
 		case h.needsPackage():
-			upgrades = append(upgrades, r.upgradeStep(h, "install "+h.pkg.name+" over "+h.version()+", and reload"))
+			upgrades = append(upgrades, r.upgradeStep(h, h.describePackage()+", and reload"))
 		case r.runsOtherVersion(h):
 			upgrades = append(upgrades, r.upgradeStep(h, "reload, to use the installed "+h.version()))
 		}
@@ -164,6 +165,9 @@ func (r *Run) startStep(h *host) Step {
 	step := Step{Action: actionStart, Target: h.Address, host: h}
 	if h.isInstalled() {
 		step.Summary = "install, and start its stopped node"
+		if h.isDowngraded() {
+			step.Summary = h.describePackage() + ", and start its stopped node"
+		}
 		step.Changes = provision.Compare(h.Host, h.installed, h.wanted).Changes
 	} else {
 		step.Summary = "first install"
@@ -252,6 +256,10 @@ func (r *Run) installSummary(h *host, difference provision.Difference) string {
 		return "install, and start " + strings.Join(stopped, ", ")
 	case len(difference.Interrupted) > 0 && !h.drained():
 		nodes := slices.Compact(slices.Clone(difference.Interrupted))
+		if h.installed.HasServerInHostNode() {
+			return "install, which moves the server of " + h.ID + " to a node of its own, and stops or restarts " +
+				"the servers of " + strings.Join(nodes, ", ")
+		}
 		return "install, which stops or restarts the servers of " + strings.Join(nodes, ", ")
 	case len(difference.Changes) > 0 || digestDiffers:
 		return "install, and reload"
@@ -279,7 +287,14 @@ func (r *Run) installStep(h *host, difference provision.Difference) Step {
 		}
 		release := r.startSpares(ctx, difference.Interrupted)
 		defer release()
-		return r.install(ctx, h)
+		if err := r.install(ctx, h); err != nil || !h.installed.HasServerInHostNode() {
+			return err
+		}
+		// Until the moved server is in the status, the next host would not know to wait for it.
+		_ = r.awaitStatus(ctx, recoveryTimeout, func(status *pb.StatusResponse) error {
+			return r.checkBack(status, h, h.wanted)
+		})
+		return nil
 	}
 	return step
 }

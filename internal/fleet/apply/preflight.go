@@ -50,7 +50,7 @@ func (r *Run) preflight(ctx context.Context) error {
 	inParallel(r.hosts, func(h *host) {
 		if h.unreachable() {
 			// An unreachable member is skipped. A new host cannot be, because steps count on it.
-			if findMember(r.status, h.ID) == nil {
+			if !r.isMember(h) {
 				found.add(true, "%s is unreachable: %v", h.Address, h.inspectErr)
 			}
 			return
@@ -58,6 +58,7 @@ func (r *Run) preflight(ctx context.Context) error {
 		h.checkClock(found)
 		h.checkSpace(found)
 		h.checkSELinux(found)
+		h.checkOverride(found)
 		r.checkPackage(ctx, h, found)
 		r.checkSurroundings(ctx, h, found)
 	})
@@ -66,6 +67,9 @@ func (r *Run) preflight(ctx context.Context) error {
 	}
 
 	for _, h := range r.hosts {
+		if h.pkgVersion != "" {
+			h.pkg.version = h.pkgVersion
+		}
 		if !h.unreachable() {
 			r.judgeNetwork(h, found)
 		}
@@ -84,6 +88,28 @@ func (r *Run) preflight(ctx context.Context) error {
 		return nil
 	}
 	return Error{Cause: errors.Join(errs...), Advice: "nothing was done: fix that, and run apply again"}
+}
+
+// isMember reports whether a host is in the cluster, or while that is down, in the revision of another member.
+func (r *Run) isMember(h *host) bool {
+	if r.connected() {
+		return findMember(r.status, h.ID) != nil
+	}
+	return slices.ContainsFunc(r.hosts, func(other *host) bool {
+		return other.hasClusterData() && other.revision().Hosts[h.ID] != ""
+	})
+}
+
+// checkOverride refuses to move a server out of a unit whose settings it may need.
+func (h *host) checkOverride(found *findings) {
+	if h.installed.HasServerInHostNode() && h.facts["override"] == "hanode" {
+		found.add(
+			true,
+			"%s: its model server moves from hanode.service to a unit of its own, which lacks the settings "+
+				"of 'systemctl edit hanode': give it those that it needs with 'systemctl edit hanode@'",
+			h.Address,
+		)
+	}
 }
 
 func (h *host) checkClock(found *findings) {
@@ -123,18 +149,26 @@ func (r *Run) checkPackage(ctx context.Context, h *host, found *findings) {
 			h.Address, h.facts["format"], h.architecture())
 	case h.pkg == nil && h.version() == "":
 		found.add(true, "%s does not have hastate: add --package with the .deb or .rpm, or --build", h.Address)
-	case h.needsPackage() && h.running():
+	case h.needsPackage() && (h.running() || h == r.firstToGet(h.pkg)):
 		lines, err := h.query(ctx, tryPackageScript, h.pkg.data, h.pkg.format)
 		if err != nil {
 			found.add(false, "%s: cannot try %s before it is installed: %v", h.Address, h.pkg.name, err)
 		}
 		for _, line := range lines {
-			if reason, refused := strings.CutPrefix(line, "refused "); refused {
+			if version, ok := strings.CutPrefix(line, "version hanode "); ok {
+				h.pkgVersion = version
+			}
+			if reason, refused := strings.CutPrefix(line, "refused "); refused && h.running() {
 				found.add(true, "%s: %s refuses the installed files, so first apply a file that it accepts: %s",
 					h.Address, h.pkg.name, reason)
 			}
 		}
 	}
+}
+
+// firstToGet returns the first host that a package is installed on.
+func (r *Run) firstToGet(p *Package) *host {
+	return r.hosts[slices.IndexFunc(r.hosts, func(h *host) bool { return h.pkg == p && h.needsPackage() })]
 }
 
 // query runs a script that changes nothing, and returns the lines that it prints.

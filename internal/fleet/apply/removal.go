@@ -117,7 +117,7 @@ func (r *Run) removeStep(h *host, nodes []string, summary string) Step {
 			r.report("warning: " + h.Address + " is off, so it keeps hastate: if it boots again, its model servers " +
 				"start and take their GPUs, without getting requests. Remove the package there first")
 		}
-		return r.markDrained(ctx, h.ID, false)
+		return r.markDrained(ctx, h.ID, nil)
 	}
 	return step
 }

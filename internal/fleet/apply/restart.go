@@ -49,7 +49,7 @@ func Restart(ctx context.Context, options Options, group string, confirm func(qu
 	}
 	ctx, r.cancel = context.WithCancelCause(ctx)
 	defer r.cancel(nil)
-	if err := r.takeLock(ctx); err != nil {
+	if err := r.takeLock(ctx, "restart "+group); err != nil {
 		return err
 	}
 	if err := r.checkVersionsStay(servers); err != nil {

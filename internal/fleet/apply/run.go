@@ -34,19 +34,16 @@ func (r *Run) Do(ctx context.Context) (problems []string, err error) {
 	} else {
 		err = r.beginWithoutCluster(ctx)
 	}
+	if err == nil {
+		err = r.doSteps(ctx)
+	}
 	if err != nil {
-		return nil, err
-	}
-	if err := r.doSteps(ctx); err != nil {
-		return nil, err
-	}
-
-	// The lock is still missing if Force has let all steps run without a cluster. The revision must
-	// be recorded even then.
-	if r.lock == nil {
-		if err := r.connectAndBegin(ctx); err != nil {
-			return nil, err
+		if r.written && r.failedWithoutEffect(ctx, err) {
+			if withdrawErr := r.withdraw(ctx); withdrawErr != nil {
+				r.report("warning: this file still counts as applied: " + withdrawErr.Error())
+			}
 		}
+		return nil, err
 	}
 	if err := r.verify(ctx); err != nil {
 		return nil, err
@@ -64,10 +61,23 @@ func (r *Run) Do(ctx context.Context) (problems []string, err error) {
 	return r.status.GetProblems(), cmp.Or(canceled, confirmErr, servingErr, r.deliveryError(), r.openPortError())
 }
 
+// failedWithoutEffect reports whether the fleet runs as it did before the steps failed. A host undoes
+// a failed install, and the cluster a failed rollout. After an interruption, they continue instead.
+func (r *Run) failedWithoutEffect(ctx context.Context, err error) bool {
+	if ctx.Err() != nil || exitCode(err) == exitSSH || r.removedKeys {
+		return false
+	}
+	lasting := []string{actionStart, actionRollout, actionInstall, actionRemove}
+	return !slices.ContainsFunc(
+		r.Steps,
+		func(step Step) bool { return step.Done && slices.Contains(lasting, step.Action) },
+	)
+}
+
 // begin does what precedes the changes to the hosts. It takes the lock, records the client keys,
 // writes the directory, gives the hosts its copy, and records the revision.
 func (r *Run) begin(ctx context.Context) (err error) {
-	if err := r.takeLock(ctx); err != nil {
+	if err := r.takeLock(ctx, "apply"); err != nil {
 		return err
 	}
 
@@ -76,13 +86,9 @@ func (r *Run) begin(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if current.ID() != r.recorded.ID() {
-		return Error{
-			Cause:  fmt.Errorf("%s has applied revision %d since this plan was made", current.By, current.Number),
-			Advice: "run apply again",
-		}
+	if r.lock.waited || current.ID() != r.recorded.ID() {
+		return errPlanOutdated
 	}
-
 	if err := r.checkCopyUnchanged(ctx); err != nil {
 		return err
 	}
@@ -106,54 +112,6 @@ func (r *Run) begin(ctx context.Context) (err error) {
 		r.audit(ctx)
 	}
 	return nil
-}
-
-func (r *Run) takeLock(ctx context.Context) (err error) {
-	r.lock, err = acquireLock(ctx, r.cluster, r.Operator, r.report, r.cancel)
-	if errors.Is(err, errLocked) {
-		return Error{Cause: err, Advice: "wait until that apply, restart or drain has finished"}
-	}
-	return err
-}
-
-// beginWithoutCluster writes the directory and starts the hosts that are not running, which forms
-// the cluster or restores its quorum. It then calls connectAndBegin, unless Force postpones that.
-func (r *Run) beginWithoutCluster(ctx context.Context) error {
-	if err := r.writeDirectory(); err != nil {
-		return err
-	}
-	for i := range r.Steps {
-		if !r.Steps[i].needsNoCluster() {
-			continue
-		}
-		if err := r.doStep(ctx, &r.Steps[i]); err != nil {
-			return err
-		}
-	}
-	if err := r.startHosts(ctx); err != nil {
-		return err
-	}
-	// With Force, do not wait for the cluster yet: the remaining steps may be what brings it back.
-	hostStepsRemain := slices.ContainsFunc(r.Steps, func(step Step) bool { return step.changesHost() && !step.Done })
-	if r.Force && hostStepsRemain {
-		return nil
-	}
-	return r.connectAndBegin(ctx)
-}
-
-// connectAndBegin waits for a cluster that did not respond to the inspection, checks its revision,
-// and calls begin.
-func (r *Run) connectAndBegin(ctx context.Context) error {
-	if err := r.connect(ctx, settleTimeout); err != nil {
-		return Error{
-			Cause:  fmt.Errorf("the hosts are installed, but their cluster does not respond: %w", err),
-			Advice: "check that the hosts reach each other's ports, and see 'hactl status'; then run apply again",
-		}
-	}
-	if err := r.checkHistory(); err != nil {
-		return err
-	}
-	return r.begin(ctx)
 }
 
 // writeDirectory writes the plan. A second call only writes the revision, whose number checkHistory
@@ -197,6 +155,7 @@ func (r *Run) recordKeys(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
+	r.removedKeys = len(change.Removed) > 0
 	return change.Record(ctx, r.cluster.Client)
 }
 
@@ -255,7 +214,7 @@ func (r *Run) doSteps(ctx context.Context) error {
 		}
 
 		// Keep the cluster's list of pending hosts current, in case the run is interrupted.
-		if r.lock != nil && step.changesHost() {
+		if step.changesHost() {
 			if err := r.recordRevision(ctx); err != nil {
 				return err
 			}
@@ -307,16 +266,11 @@ func (r *Run) doStep(ctx context.Context, step *Step) error {
 
 // tryStep checks that the run holds the lock, does the step, and waits for the nodes of the step's
 // host to join.
-func (r *Run) tryStep(ctx context.Context, step *Step) (err error) {
-	switch {
-	case r.lock != nil:
-		err = r.retryFor(ctx, settleTimeout, func() error { return r.lock.renew(ctx) })
-	case !step.changesHost() && !step.needsNoCluster():
-		// Force has let the run go on without the cluster and its lock, but this step needs them.
-		err = r.connectAndBegin(ctx)
-	}
-	if err != nil {
-		return err
+func (r *Run) tryStep(ctx context.Context, step *Step) error {
+	if r.lock != nil {
+		if err := r.retryFor(ctx, settleTimeout, func() error { return r.lock.renew(ctx) }); err != nil {
+			return err
+		}
 	}
 
 	r.report(step.Target + ": " + step.Summary)

@@ -20,7 +20,12 @@ import (
 // it serves. restarting has the node IDs of the servers. The spares stay until release is called.
 // A spare that cannot serve is only a warning, because the change may be its repair.
 func (r *Run) startSpares(ctx context.Context, restarting []string) (release func()) {
-	return r.startSparesFor(ctx, func(group string) []string { return sparesToCover(r.status, group, restarting) })
+	return r.startSparesFor(ctx, func(group string) []string {
+		if _, stays := r.Plan.Models[group]; !stays {
+			return nil
+		}
+		return sparesToCover(r.status, group, restarting)
+	})
 }
 
 // startSparesFor starts, for each model, the first of its candidates that can serve.
@@ -29,9 +34,6 @@ func (r *Run) startSparesFor(ctx context.Context, candidates func(group string) 
 	var renewals sync.WaitGroup
 	for _, group := range r.status.GetGroups() {
 		name := group.GetName()
-		if _, stays := r.Plan.Models[name]; !stays {
-			continue
-		}
 		reserve := r.startOneSpare(ctx, name, candidates(name))
 		if reserve == nil {
 			continue

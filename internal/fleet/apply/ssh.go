@@ -34,6 +34,8 @@ var sshOptions = []string{
 // shell runs programs on one host, through the system's ssh.
 type shell struct {
 	address string
+	// local is set if the host is this machine, where hactl runs as root and needs no ssh.
+	local bool
 	// password is for sudo. It is empty unless the host has asked for one.
 	password string
 	// prompts is set if ssh may prompt the operator, such as for a passphrase.
@@ -66,6 +68,11 @@ func (s *shell) run(ctx context.Context, program []string, stdin []byte, stdout 
 
 	cmd := s.command(ctx, "--", s.address, remoteCommand(asRoot))
 	cmd.Stdin = io.MultiReader(strings.NewReader(s.password+"\n"), bytes.NewReader(stdin))
+	if s.local {
+		cmd = exec.CommandContext(ctx, program[0], program[1:]...)
+		cmd.WaitDelay = time.Second
+		cmd.Stdin = bytes.NewReader(stdin)
+	}
 	cmd.Stdout = stdout
 	cmd.Stderr = output
 	if stdout == nil {

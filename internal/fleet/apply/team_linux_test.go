@@ -98,13 +98,16 @@ func (o *operator) plan(file string, purpose Purpose) (Options, error) {
 	_, err = dir.EnsureOperator(provision.Operator{Name: o.name})
 	must(o.t, err)
 
-	options := o.options(file)
-	options.Plan, err = provision.NewPlan(provision.Request{Dir: o.home, Operator: o.name})
+	options := o.optionsWithoutPlan()
+	options.Plan, err = provision.NewPlan(provision.Request{Dir: o.home, Operator: o.name, GuardSecrets: !o.overwrite})
+	if err != nil {
+		return options, err
+	}
 	options.Write = options.Plan.Write
 	options.Copy = fetched
 	options.Operator = o.name
 	options.Overwrite = o.overwrite
-	return options, err
+	return options, nil
 }
 
 func (o *operator) applyUntil(ctx context.Context, file string) (steps []Step, err error) {
@@ -196,6 +199,19 @@ func copyOf(t *testing.T, dir string) string {
 	return kept
 }
 
+// auditTrail returns who has done what, as the admin in a directory sees it.
+func (s *site) auditTrail(dir string) (entries []string) {
+	s.t.Helper()
+	s.settle()
+	trail, err := call(s.t.Context(), s.connectAs(dir, "admin", "10.0.0.1"),
+		pb.NewAuditServiceClient, pb.AuditServiceClient.ListAudit, &pb.ListAuditRequest{})
+	must(s.t, err)
+	for _, entry := range trail.GetEntries() {
+		entries = append(entries, entry.GetWho()+" "+entry.GetAction()+" "+entry.GetTarget())
+	}
+	return entries
+}
+
 const teamKeys = "keys:\n  default: [client-key]\n"
 
 func TestTeam_TakesTurnsFromFreshClones(t *testing.T) {
@@ -211,7 +227,7 @@ func TestTeam_TakesTurnsFromFreshClones(t *testing.T) {
 		bob := s.newOperator("bob")
 		bob.expectNothingToDo(first)
 		bob.mustApply(second)
-		ann.expectRefusal(first, "would undo what bob has applied", "web")
+		ann.expectRefusal(first, "would undo what bob has applied")
 		s.newOperator("ci").expectRefusal(first, "would undo what bob has applied")
 		ann.expectNothingToDo(second)
 		if key := ann.read("client-key-web"); key == "" || key != bob.read("client-key-web") {
@@ -220,8 +236,8 @@ func TestTeam_TakesTurnsFromFreshClones(t *testing.T) {
 
 		// A removal is not undone either.
 		ann.mustApply(first)
-		bob.expectRefusal(second, "no longer has")
-		s.newOperator("ci").expectRefusal(second, "no longer has")
+		bob.expectRefusal(second, "would undo what ann has applied")
+		s.newOperator("ci").expectRefusal(second, "would undo what ann has applied")
 
 		// Without its list, the file would still have the default key.
 		ann.expectRefusal(chatFile("v1", ""), "'keys: {default: [client-key-2]}'")
@@ -242,16 +258,7 @@ func TestTeam_TakesTurnsFromFreshClones(t *testing.T) {
 		s.machines["10.0.0.3"].parts = nil
 		s.newOperator("dan").expectRefusal(first, "opens with 2 hosts, and only 1")
 
-		request := &pb.ListAuditRequest{}
-		trail, err := call(t.Context(), s.connectAs(ann.home, "admin", "10.0.0.1"),
-			pb.NewAuditServiceClient, pb.AuditServiceClient.ListAudit, request)
-		must(t, err)
-		var runs []string
-		for _, entry := range trail.GetEntries() {
-			runs = append(runs, entry.GetWho()+" "+entry.GetTarget())
-		}
-		expectText(t, runs,
-			"bob group=hastate-fleet id=apply/revision-2", "ann group=hastate-fleet id=apply/revision-3")
+		expectText(t, s.auditTrail(ann.home), "bob apply revision=2", "ann apply revision=3")
 	})
 }
 

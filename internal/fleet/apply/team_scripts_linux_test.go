@@ -20,18 +20,19 @@ func truncated(files provision.Files) []byte {
 	return whole[:len(whole)-len(archiveEnd+"\n")]
 }
 
-func TestTrustScript(t *testing.T) {
-	h := newFakeHost(t, map[string]string{"etc/hanode/ca.pem": "old"})
+func TestReplaceScript(t *testing.T) {
+	h := newFakeHost(t, map[string]string{"etc/hanode/ca.pem": "old", "etc/hanode/m/a.key": "old"})
 	h.write("etc/hanode/.installed", "0123  "+h.path("etc/hanode/ca.pem")+"\n")
-	files := provision.Files{caFile: "new"}
-	if _, err := h.runScript(trustScript, truncated(files)); err == nil {
+	files := provision.Files{caFile: "new", "m/a.key": "key"}
+	if _, err := h.runScript(replaceScript, truncated(files)); err == nil {
 		t.Error("a truncated file was accepted")
 	}
 	h.expect("etc/hanode/ca.pem", "old")
 
-	_, err := h.runScript(trustScript, archive(files))
+	_, err := h.runScript(replaceScript, archive(files))
 	must(t, err)
 	h.expect("etc/hanode/ca.pem", "new")
+	h.expect("etc/hanode/m/a.key", "key")
 	h.expect("etc/hanode/.installed", fmt.Sprintf("%x  /etc/hanode/ca.pem\n", sha256.Sum256([]byte("new"))))
 }
 

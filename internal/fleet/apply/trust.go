@@ -49,7 +49,13 @@ func (r *Run) trustSteps() (widen, narrow []Step) {
 	}
 
 	if lacksSome {
-		widen = []Step{{Action: actionTrust, Target: "hosts", Summary: "trust the new certificates", do: r.widenTrust}}
+		widen = []Step{{
+			Action:         actionTrust,
+			Target:         "hosts",
+			Summary:        "trust the new certificates",
+			needsNoCluster: true,
+			do:             r.widenTrust,
+		}}
 	}
 	if hasOthers {
 		summary := "stop trusting the replaced certificates"
@@ -118,7 +124,7 @@ func (r *Run) narrowTrust(ctx context.Context) error {
 }
 
 func (r *Run) setTrust(ctx context.Context, h *host, trusted pki.Bundle) error {
-	return h.change(ctx, r.report, trustScript, archive(provision.Files{caFile: trusted.PEM()}))
+	return h.change(ctx, r.report, replaceScript, archive(provision.Files{caFile: trusted.PEM()}))
 }
 
 // withTrustInUse returns a host's files with a CA file that accepts the old certificates and the new ones.

@@ -441,17 +441,35 @@ func changesVersion(before, after []byte) bool {
 	return server(before).RestartsForVersion(server(after))
 }
 
+// changesUnit reports whether a new content of a drop-in needs a restart. The host's own node, which has
+// the clients' port, does not restart only to lose the access that its model server has needed.
+func changesUnit(path string, before, after []byte) bool {
+	if filepath.Dir(path) != HostUnit.dropInDir() {
+		return !bytes.Equal(before, after)
+	}
+	had := strings.Split(string(before), "\n")
+	return slices.ContainsFunc(strings.Split(string(after), "\n"), func(line string) bool {
+		return line != "" && !slices.Contains(had, line)
+	})
+}
+
 // writeFiles returns the drop-in directories of the units with a change that a reload would not
 // apply.
 func writeFiles(files map[string]*hostFile) (restart map[string]bool, err error) {
 	restart = map[string]bool{}
 	for path, file := range files {
 		old, _ := os.ReadFile(path)
-		if data := cmp.Or(file, &hostFile{}).Data; strings.HasPrefix(path, unitDir+"/") && !bytes.Equal(old, data) {
+		if data := cmp.Or(
+			file,
+			&hostFile{},
+		).Data; strings.HasPrefix(path, unitDir+"/") &&
+			changesUnit(path, old, data) {
 			restart[filepath.Dir(path)] = true
-		} else if path == HostUnit.configFile() && rebinds(old, data) {
+		} else if path == HostUnit.configFile() &&
+			rebinds(old, data) {
 			restart[HostUnit.dropInDir()] = true
-		} else if filepath.Base(path) == provision.ConfigFile && changesVersion(old, data) {
+		} else if filepath.Base(path) == provision.ConfigFile &&
+			changesVersion(old, data) {
 			unit := Unit(strings.Trim(strings.TrimPrefix(filepath.Dir(path), configDir), "/"))
 			restart[unit.dropInDir()] = true
 		}

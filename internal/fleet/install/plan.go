@@ -186,7 +186,7 @@ func completeKeepalived(text []byte) ([]byte, error) {
 		}
 	}
 	return nil, fmt.Errorf(
-		"the virtual address %s is in none of this host's subnets: if it is right, name the interface in %s",
-		m[1], provision.KeepalivedFile,
+		"the virtual address %s is in none of this host's subnets: if it is right, set vip_interface in %s",
+		m[1], provision.FleetFile,
 	)
 }

@@ -76,9 +76,6 @@ func (p *Plan) planNodeCertificates(host *placedHost) error {
 		return err
 	}
 	for _, s := range host.servers {
-		if s.runsInHostNode() {
-			continue
-		}
 		if err := p.planNodeCertificate(host, host.nodeID(s.Name), path.Join(host.ID, s.Name)); err != nil {
 			return err
 		}
@@ -143,9 +140,7 @@ func (p *Plan) planNodeCertificate(host *placedHost, nodeID, nodeDir string) err
 func (r hostRecord) nodeCertificates() []string {
 	names := []string{path.Join(r.ID, r.ID+".pem")}
 	for _, name := range slices.Sorted(maps.Keys(r.Servers)) {
-		if r.Servers[name].hasSeparateNode() {
-			names = append(names, path.Join(r.ID, name, r.nodeID(name)+".pem"))
-		}
+		names = append(names, path.Join(r.ID, name, r.nodeID(name)+".pem"))
 	}
 	return names
 }

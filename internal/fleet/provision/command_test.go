@@ -27,14 +27,12 @@ func TestServerCommand_OfTheFlags(t *testing.T) {
 		{"llamacpp", "llama-server", "", false},
 	} {
 		s := server{Model: Model{Preset: c.preset, Command: strings.Split(c.command, "|")}}
-		if err := s.complete(false); err != nil {
+		if err := s.complete(); err != nil {
 			t.Fatal(err)
 		}
-		got, warnings := strings.Join(s.Command, " "), strings.Join(s.warnings(), "\n")
-		if got != strings.ReplaceAll(c.command, "|", " ")+c.added ||
-			(s.checkAbortCounters() != nil) != c.refused ||
-			strings.Contains(warnings, "also has"+c.added) != (c.added != "") {
-			t.Errorf("%s becomes %s, with the warnings %q", c.command, got, warnings)
+		got := strings.Replace(strings.Join(s.Command, " "), " --port 7301", "", 1)
+		if got != strings.ReplaceAll(c.command, "|", " ")+c.added || (s.checkAbortCounters() != nil) != c.refused {
+			t.Errorf("%s becomes %s", c.command, got)
 		}
 	}
 }

@@ -16,7 +16,7 @@ import (
 )
 
 // compare finds the differences between the directory and the generated files. It plans what Write
-// does, and fills p.Hosts and p.Outcome. It continues after an error, to report all conflicts.
+// does, and fills p.Hosts and p.Outcome. It continues after an error, to report all of them.
 func (p *Plan) compare() error {
 	if _, ok := p.writes[FleetFile]; ok {
 		p.note(FleetFile, "written")
@@ -25,7 +25,6 @@ func (p *Plan) compare() error {
 	p.findLeavingHosts()
 
 	var errs []error
-	var edited []string
 	ranks := map[string]installRank{}
 	for _, host := range p.layout.hosts {
 		operationsBefore := p.countOperations()
@@ -33,22 +32,15 @@ func (p *Plan) compare() error {
 		ranks[host.ID] = p.compareServers(host, before)
 		p.compareVirtualAddress(host, before)
 
-		hostEdits, fileErrs := p.compareFiles(host, before)
-		edited = append(edited, hostEdits...)
-		errs = append(errs, fileErrs...)
-		errs = append(errs, p.planNodeCertificates(host))
+		errs = append(errs, p.compareFiles(host, before), p.planNodeCertificates(host))
 
-		// A host needs an install if this run changes its files, or if the operator has.
+		// The operator may also have replaced a certificate or the CA.
 		if p.countOperations() > operationsBefore {
 			p.Install = append(p.Install, host.Host)
 		} else if p.changedByHand(host.Host) {
 			p.Install = append(p.Install, host.Host)
 			p.note(host.ID, "changed since the last run")
 		}
-	}
-	if len(edited) > 0 {
-		p.warnf("edits by hand are kept, but new hosts and servers get only what is in %s: %s",
-			FleetFile, strings.Join(edited, ", "))
 	}
 
 	// These files belong to no host.
@@ -91,7 +83,7 @@ func (p *Plan) findLeavingHosts() {
 		retiredDir := p.retire(id, "removed host")
 		leaving := LeavingHost{Host: host.Host, Replaced: id == p.replaced}
 		for _, name := range slices.Sorted(maps.Keys(host.Servers)) {
-			if host.Servers[name].hasSeparateNode() {
+			if host.Servers[name].Slot > 0 {
 				nodeID := host.nodeID(name)
 				leaving.Nodes = append(leaving.Nodes, nodeID)
 				leaving.Certificates = append(leaving.Certificates, filepath.Join(retiredDir, name, nodeID+".pem"))
@@ -147,14 +139,11 @@ func (p *Plan) compareServers(host *placedHost, before hostRecord) installRank {
 
 	loses := false
 	for _, name := range slices.Sorted(maps.Keys(before.Servers)) {
-		hadSeparateNode := before.Servers[name].hasSeparateNode()
-		now, stays := host.Servers[name]
-		movedToHostNode := stays && hadSeparateNode && now.runsInHostNode()
-		if stays && !movedToHostNode {
+		if _, stays := host.Servers[name]; stays {
 			continue
 		}
 		loses = true
-		if hadSeparateNode {
+		if before.Servers[name].Slot > 0 {
 			p.retire(path.Join(host.ID, name), "removed server")
 		}
 	}
@@ -165,7 +154,7 @@ func (p *Plan) compareServers(host *placedHost, before hostRecord) installRank {
 func (s *server) describeAsNew() string {
 	target, _ := url.Parse(s.Target) // checkTarget has parsed it
 	text := fmt.Sprintf("new server %s at %s", s.Name, target.Redacted())
-	if s.hasSeparateNode() && len(s.addedFlags) > 0 {
+	if len(s.addedFlags) > 0 {
 		text += ", with " + strings.Join(s.addedFlags, " ")
 	}
 	return text
@@ -181,62 +170,29 @@ func (p *Plan) compareVirtualAddress(host *placedHost, before hostRecord) {
 		"first delete any old copy of its directory there, and run 'systemctl disable --now keepalived'", host.Address)
 }
 
-// compareFiles plans the writes of a host's generated files. It returns the places that were edited
-// by hand.
-func (p *Plan) compareFiles(host *placedHost, before hostRecord) (edited []string, errs []error) {
+// compareFiles plans the writes of a host's generated files.
+func (p *Plan) compareFiles(host *placedHost, before hostRecord) error {
+	// An envFile that the operator has added is now in FleetFile, or refuseEdits would have failed.
+	if _, generated := host.Files[envFile]; !generated && host.ID != p.replaced && p.has(host.ID, envFile) {
+		host.Files[envFile] = ""
+	}
+
 	for _, name := range slices.Sorted(maps.Keys(host.Files)) {
-		editedLine, err := p.compareFile(host, name, before)
-		if err != nil {
-			errs = append(errs, err)
-		}
-		if editedLine > 0 {
-			edited = append(edited, fmt.Sprintf("%s (line %d)", p.Path(host.ID, name), editedLine))
-		}
-	}
-
-	// An envFile that was not generated is the operator's own.
-	_, generated := host.Files[envFile]
-	if !generated && host.ID != p.replaced && p.has(host.ID, envFile) {
-		edited = append(edited, p.Path(host.ID, envFile))
-	}
-	return edited, errs
-}
-
-// compareFile plans the write of one generated file, with the operator's edits. It returns the
-// number of the first edited line, or 0.
-func (p *Plan) compareFile(host *placedHost, name string, before hostRecord) (editedLine int, err error) {
-	// A new host takes its client keys from an existing one.
-	if name == GateKeysFile && before.isEmpty() {
-		if existing := p.firstExistingHost(); existing != nil {
-			return p.inheritKeys(host, existing)
+		target := path.Join(host.ID, name)
+		data, err := os.ReadFile(p.Path(target))
+		switch {
+		case errors.Is(err, fs.ErrNotExist), host.ID == p.replaced: // that host's files move away
+			p.planMissingFile(host, name, before)
+		case err != nil:
+			return err
+		case !slices.Equal(splitLines(string(data)), splitLines(host.Files[name])):
+			p.writes[target] = host.Files[name]
+			if name != ServersFile { // compareServers describes its changes
+				p.note(target, describeChange(name, splitLines(string(data)), splitLines(host.Files[name]))...)
+			}
 		}
 	}
-
-	target := path.Join(host.ID, name)
-	data, err := os.ReadFile(p.Path(target))
-	// The file of a replaced host moves away with its directory.
-	if errors.Is(err, fs.ErrNotExist) || host.ID == p.replaced {
-		p.planMissingFile(host, name, before)
-		return 0, nil
-	}
-	if err != nil {
-		return 0, err
-	}
-
-	existing := splitLines(string(data))
-	result := merge(name, splitLines(before.Files[name]), existing, splitLines(host.Files[name]))
-	if result.conflict {
-		return 0, fmt.Errorf("%s: line %d was edited by hand, and this change would lose that: "+
-			"put the edit into %s, or move the file away to have it written again",
-			p.Path(target), result.editedLine, FleetFile)
-	}
-	if !slices.Equal(result.lines, existing) {
-		p.writes[target] = result.content(host.Files[name])
-		if name != ServersFile { // compareServers describes its changes
-			p.note(target, describeChange(name, existing, result.lines)...)
-		}
-	}
-	return result.editedLine, nil
+	return nil
 }
 
 // planMissingFile plans the write of a generated file that the directory does not have.
@@ -255,37 +211,4 @@ func (p *Plan) planMissingFile(host *placedHost, name string, before hostRecord)
 	if !alreadyDescribed {
 		p.note(target, "new file")
 	}
-}
-
-// firstExistingHost returns a host that had files before this run and keeps them, or nil.
-func (p *Plan) firstExistingHost() *placedHost {
-	for _, host := range p.layout.hosts {
-		if host.ID != p.replaced && !p.before.Hosts[host.ID].isEmpty() {
-			return host
-		}
-	}
-	return nil
-}
-
-// inheritKeys plans a new host's GateKeysFile, with the edits in that of an existing host. Clients
-// must be able to use the same keys at each host, including those added by hand. Its results are as
-// in compareFile.
-func (p *Plan) inheritKeys(host, existing *placedHost) (editedLine int, err error) {
-	target := path.Join(host.ID, GateKeysFile)
-	generated := host.Files[GateKeysFile]
-	data, err := os.ReadFile(p.Path(existing.ID, GateKeysFile))
-	if errors.Is(err, fs.ErrNotExist) {
-		p.writes[target] = generated
-		return 0, nil
-	}
-	if err != nil {
-		return 0, err
-	}
-
-	// A conflict is ignored here, because compareFile reports it for the existing host, which fails
-	// the run.
-	lastGenerated := p.before.Hosts[existing.ID].Files[GateKeysFile]
-	result := merge(GateKeysFile, splitLines(lastGenerated), splitLines(string(data)), splitLines(generated))
-	p.writes[target] = result.content(generated)
-	return result.editedLine, nil
 }

@@ -24,29 +24,6 @@ type hunk struct {
 	start int
 	end   int
 	lines []string
-	// lineNumber is where lines begins in the new text, counted from 1.
-	lineNumber int
-}
-
-// overlaps reports whether two hunks of the same old text touch the same place.
-func (h hunk) overlaps(other hunk) bool {
-	return h.start == other.start || (h.start < other.end && other.start < h.end)
-}
-
-// onlyAdds reports whether the hunk keeps all old lines.
-func (h hunk) onlyAdds() bool { return h.start == h.end }
-
-// includes reports whether h replaces the same old lines as other, and its new lines begin with
-// those of other.
-func (h hunk) includes(other hunk) bool {
-	if h.start != other.start || h.end != other.end {
-		return false
-	}
-	// Only a deletion includes a deletion.
-	if len(other.lines) == 0 {
-		return len(h.lines) == 0
-	}
-	return len(h.lines) >= len(other.lines) && slices.Equal(h.lines[:len(other.lines)], other.lines)
 }
 
 // linePair has the index of a line in the old text, and of one in the new text.
@@ -80,7 +57,7 @@ func hunkBetween(from, to []string, start, end linePair) (h hunk, differs bool) 
 		end.from--
 		end.to--
 	}
-	h = hunk{start: start.from, end: end.from, lines: to[start.to:end.to], lineNumber: start.to + 1}
+	h = hunk{start: start.from, end: end.from, lines: to[start.to:end.to]}
 	return h, start != end
 }
 

@@ -5,8 +5,8 @@
 // network. Package apply takes those files to the hosts.
 //
 // Each host has one node with the host's vote and its client port. The manual calls it the host's
-// own node, and identifiers call it the host node. The first server of the default group runs in
-// that node. Every other model server has a separate node, without a vote. A node's slot is its
+// own node, and identifiers call it the host node. Each model server has a separate
+// node, without a vote. A node's slot is its
 // number on the host, and determines its ports.
 //
 // # A run
@@ -26,15 +26,15 @@
 //     (warnings.go, exposure.go).
 //  5. It renders the hosts' files from the templates (render.go), with the client keys (keys.go).
 //     The blocks gate, instance and node (settings.go, settings_scope.go) are laid over each node's
-//     file (node_config.go, overlay.go), which the node's own parser then checks.
+//     file (node_config.go, yaml_nodes.go), which the node's own parser then checks.
 //  6. It compares them with the directory (compare.go, certificates.go). The result is a list of
 //     moves, writes and certificates to issue, and an [Outcome] that describes them.
 //
 // [Plan.Write] then carries that list out (write.go). It writes the state last, so an interrupted
 // run can be repeated. What is no longer needed moves to the subdirectory "replaced".
 //
-// The operator may edit the generated files. The state has each file as it was last generated, so
-// a three-way merge keeps those edits, and reports a conflict as an error (merge.go, diff.go).
+// The state has each file as it was last generated, so a run finds an edit by hand, and refuses it
+// (edits.go). It also has the value of each secret, for operators who lack it (secret_reader.go).
 //
 // # What package apply uses
 //

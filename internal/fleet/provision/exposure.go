@@ -88,8 +88,7 @@ func (s *server) showsFlags() bool {
 // bindToLoopback adds the settings that keep a known server from listening on all interfaces.
 func (s *server) bindToLoopback() {
 	// A server whose port and name init sets is moved to loopback even with allow_exposed.
-	isArranged := s.hasSeparateNode() && s.takesFlags()
-	if s.Verbatim || s.AllowExposed && !isArranged {
+	if s.Verbatim || s.AllowExposed && !s.takesFlags() {
 		return
 	}
 	for _, setting := range s.unsetLoopbackSettings() {

@@ -47,6 +47,8 @@ type File struct {
 	AppGates            []string      `yaml:"app_gates,flow,omitempty" input:"list"`
 	CertificateLifetime time.Duration `yaml:"certificate_lifetime,omitempty"`
 	SealSecret          secret        `yaml:"seal_secret,omitempty"`
+	VIPInterface        string        `yaml:"vip_interface,omitempty"`
+	VIPRouterID         int           `yaml:"vip_router_id,omitempty"`
 }
 
 // DecodeForm implements input.SeveralForms. It skips the keys that begin with x-. As in a Compose
@@ -161,7 +163,27 @@ func (f *File) check(root position) error {
 	if err := checkPathPatterns(f.AllowPaths, root.key("allow_paths")); err != nil {
 		return err
 	}
-	return cmp.Or(f.checkSharedPaths(root), f.checkBackupLocation(root))
+	return cmp.Or(f.checkSharedPaths(root), f.checkBackupLocation(root), f.checkVIPSettings(root))
+}
+
+var interfaceName = regexp.MustCompile(`^[\w.-]{1,15}$`)
+
+// checkVIPSettings checks the keys that keepalived gets besides the address.
+func (f *File) checkVIPSettings(root position) error {
+	routerID := root.key("vip_router_id")
+	if routerID.present() && (f.VIP == "" || f.VIPRouterID < 1 || f.VIPRouterID > 255) {
+		return routerID.errorf("use 1 to 255, together with vip")
+	}
+	interfaces := []position{root.key("vip_interface")}
+	for _, host := range slices.Sorted(maps.Keys(f.PerHost)) {
+		interfaces = append(interfaces, root.key("per_host").key(host).key("vip_interface"))
+	}
+	for _, at := range interfaces {
+		if at.present() && (f.VIP == "" || !interfaceName.MatchString(at.node.Value)) {
+			return at.errorf("use the name of a network interface, such as eth0, together with vip")
+		}
+	}
+	return nil
 }
 
 func (f *File) checkBackupLocation(root position) error {

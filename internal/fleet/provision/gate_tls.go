@@ -23,23 +23,27 @@ type gateTLS struct {
 	Key  string `yaml:"key"`
 }
 
-// read returns the files for a host's directory, or none. A relative path starts at dir.
-func (t gateTLS) read(dir string) (map[string]string, error) {
+// read returns the files for a host's directory, or none.
+func (t gateTLS) read(secrets *secretReader) (map[string]string, error) {
 	if t.Cert == "" {
 		return nil, nil
 	}
-	cert, err := input.ReadPEM(userPath(dir, t.Cert))
+	readPEM := func(path string) (string, error) {
+		data, err := input.ReadPEM(path)
+		return string(data), err
+	}
+	cert, err := secrets.readFile(t.Cert, secrets.installedFile("", gateCertFile), readPEM)
 	if err != nil {
 		return nil, err
 	}
-	key, err := input.ReadPEM(userPath(dir, t.Key))
+	key, err := secrets.readFile(t.Key, secrets.installedFile("", gateKeyFile), readPEM)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := input.KeyPair(cert, key); err != nil {
+	if _, err := input.KeyPair([]byte(cert), []byte(key)); err != nil && !secrets.hostsOnly {
 		return nil, fmt.Errorf("%s with the key %s: %w", t.Cert, t.Key, err)
 	}
-	return map[string]string{gateCertFile: string(cert), gateKeyFile: string(key)}, nil
+	return map[string]string{gateCertFile: cert, gateKeyFile: key}, nil
 }
 
 // gateCertificate returns the certificate of File.GateTLS, or nil.

@@ -24,6 +24,16 @@ type Host struct {
 	Witness bool   `json:"witness"`
 }
 
+// HostWithID returns the host whose own node has an ID. It does not know whether that is a witness.
+func HostWithID(id string) Host {
+	if address, ok := strings.CutPrefix(id, "ip6-"); ok {
+		if ip, err := netip.ParseAddr(strings.ReplaceAll(address, "-", ":")); err == nil {
+			return Host{ID: id, Address: ip.String()}
+		}
+	}
+	return Host{ID: id, Address: id}
+}
+
 // Endpoint returns the gRPC address of the host's own node.
 func (h Host) Endpoint() string { return h.endpoint(grpcBasePort) }
 

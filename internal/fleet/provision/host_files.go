@@ -45,15 +45,9 @@ func (p *Plan) Nodes(host Host) []string {
 	return ids
 }
 
-// serverDirs returns the sorted names of a host's servers that have a separate node and directory.
-func (p *Plan) serverDirs(host Host) (names []string) {
-	for name, record := range p.next.Hosts[host.ID].Servers {
-		if record.hasSeparateNode() {
-			names = append(names, name)
-		}
-	}
-	slices.Sort(names)
-	return names
+// serverDirs returns the sorted names of a host's servers, which are those of their directories.
+func (p *Plan) serverDirs(host Host) []string {
+	return slices.Sorted(maps.Keys(p.next.Hosts[host.ID].Servers))
 }
 
 // HostFiles returns what "hanode install" takes from a host's directory, as it is after Write.
@@ -154,6 +148,9 @@ func Compare(host Host, installed, wanted Files) Difference {
 			d.compareFile(host, name, splitLines(installed[name]), splitLines(wanted[name]))
 		}
 	}
+	if installed.HasServerInHostNode() && !slices.Contains(d.Interrupted, host.ID) {
+		d.Interrupted = append(d.Interrupted, host.ID)
+	}
 	for _, server := range wanted.ServerConfigs() {
 		before := installed.ServerConfig(server.Dir)
 		ranksChange := before.Group != "" && (before.Head != server.Head || !before.hasWorkersOf(server))
@@ -203,7 +200,7 @@ func (d *Difference) compareFile(host Host, name string, installed, wanted []str
 
 	// A server restarts if its variables or its command change, or if a reload cannot keep it.
 	reloadRestarts := base == ConfigFile && (restartsOnReload(installed) || restartsOnReload(wanted))
-	commandChanges := !slices.Equal(withCommandOf(installed, wanted), installed)
+	commandChanges := base == ConfigFile && !slices.Equal(commandOf(installed), commandOf(wanted))
 	if base == envFile || commandChanges || reloadRestarts {
 		nodeID := host.ID
 		if dir := path.Dir(name); dir != "." {
@@ -218,4 +215,9 @@ func withoutInterface(config []string) []string {
 	return slices.DeleteFunc(config, func(line string) bool {
 		return strings.HasPrefix(strings.TrimSpace(line), "interface ")
 	})
+}
+
+// commandOf returns the server's command in the lines of a ConfigFile, or nil.
+func commandOf(config []string) []string {
+	return Files{ConfigFile: strings.Join(config, "\n")}.nodeFile("").Child.Command
 }

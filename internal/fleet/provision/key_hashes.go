@@ -20,17 +20,26 @@ func (p *Plan) ClientKeys() (current, earlier apikeys.ClientKeys) {
 func (s *state) clientKeys() apikeys.ClientKeys {
 	set := apikeys.ClientKeys{}
 	for _, host := range s.Hosts {
-		for _, line := range splitLines(host.Files[GateKeysFile]) {
-			// A line is a comment, or NAME: KEY and its options.
-			words := strings.Fields(line)
-			if len(words) < 2 || words[0] == "#" {
-				continue
+		for name, keys := range keysByClient(host.Files[GateKeysFile]) {
+			for _, key := range keys {
+				set[apikeys.Hash(key)] = name
 			}
-			name := strings.TrimSuffix(words[0], ":")
-			set[apikeys.Hash(words[1])] = name
 		}
 	}
 	return set
+}
+
+// keysByClient returns the keys in a GateKeysFile, in their order.
+func keysByClient(text string) map[string][]string {
+	keys := map[string][]string{}
+	for _, line := range splitLines(text) {
+		// A line is a comment, or NAME: KEY and its options.
+		if words := strings.Fields(line); len(words) >= 2 && !strings.HasPrefix(line, "#") {
+			name := strings.TrimSuffix(words[0], ":")
+			keys[name] = append(keys[name], words[1])
+		}
+	}
+	return keys
 }
 
 // recordRemovedKeys remembers the keys of the key files that are no longer listed. listed has the

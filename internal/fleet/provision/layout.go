@@ -10,8 +10,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-
-	"github.com/hastate/hastate"
 )
 
 // maxVoters is how many hosts get a vote. The others are replicas.
@@ -37,6 +35,8 @@ type layout struct {
 type placedHost struct {
 	hostRecord
 	servers []*server
+	// vipInterface is the value under the host's key in File.PerHost, or "".
+	vipInterface string
 }
 
 // route is one of the gate's routes.
@@ -381,15 +381,4 @@ func (h *placedHost) watchRank(remote *server, hostname string) int {
 		return tier + watched
 	}
 	return 2*tier + watched
-}
-
-// serverInHostNode returns the server that runs in the host's own node, or nil. That is the first
-// server of the default group.
-func (h *placedHost) serverInHostNode() *server {
-	for _, s := range h.servers {
-		if s.Group == hastate.DefaultGroup && !s.Remote && !s.isSpare() && s.rank == nil {
-			return s
-		}
-	}
-	return nil
 }

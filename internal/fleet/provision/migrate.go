@@ -12,7 +12,7 @@ import (
 )
 
 // The migrate files turn an older directory into the current state. They work in memory, and Write
-// stores the result, so each migration runs once. None of them changes a server's command.
+// stores the result, so each migration runs once. None of them restarts a server that has a node of its own.
 //
 //	stateFile has                Release          Migration
 //	no "version"                 0.3.0            migrate_030.go
@@ -20,7 +20,7 @@ import (
 //	"released", no "kept_flags"  0.5.0 to 0.7.0   splitKeptFlags
 //
 // After a rollback, hactl 0.7.0 must read the current state and generate the same commands. It
-// refuses another "version", needs the keys "verbatim" and "released", and ignores unknown ones.
+// refuses another "version", needs the key "released", and ignores unknown ones.
 
 // shutdownFlag is what release 0.4.0 added to vLLM's command. A server keeps it until its command
 // changes for another reason. Its node leaves the flag out if the server rejects it.

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"net"
 	"os"
+	"path"
 	"slices"
 	"strings"
 
@@ -68,8 +69,8 @@ type oldConfig struct {
 }
 
 // migrate030 converts a directory whose stateFile has settingsText. It returns a FleetFile that
-// describes the directory, and sets p.before to what that file generates. Anything else in the
-// hosts' files then counts as an edit by hand.
+// describes the directory, and sets p.before to the hosts' files as they are. A copy of each stays in
+// replacedDir.
 func (p *Plan) migrate030(settingsText []byte) (fleetText []byte, err error) {
 	var settings settings030
 	if err := input.DecodeYAML(settingsText, &settings); err != nil {
@@ -97,30 +98,79 @@ func (p *Plan) migrate030(settingsText []byte) (fleetText []byte, err error) {
 	if !slices.Equal(model.Command, settings.Command) {
 		p.warnf("%s has the server's command of the hosts, which differs from that in %s", FleetFile, stateFile)
 	}
-	// The servers of new hosts must listen as the existing ones do.
-	if slices.ContainsFunc(adopted.hosts, (*placedHost).exposesServerInHostNode) {
+	if slices.ContainsFunc(adopted.hosts, (*placedHost).exposesServer) {
 		model.AllowExposed = true
 		adopted.Models[hastate.DefaultGroup] = model
 		fleetText = adopted.text()
 	}
 
-	// Generate the files with that release's template, and take them as those of the last run.
+	// What differs from the files that this one generates is an edit, and goes into it too.
 	p.next = state{Recipient: settings.Recipient, KeyFiles: map[string]string{}}
-	if err := p.render(adopted, "migrate_030_keepalived.conf.tmpl"); err != nil {
+	if err := p.render(adopted); err != nil {
 		return nil, err
 	}
-	p.before = p.next
+	p.before.KeyFiles = p.next.KeyFiles
+	p.before.Recipient = p.next.Recipient
+	var edits []edit
+	for _, host := range adopted.hosts {
+		edits = append(edits, p.adoptOldFiles(host)...)
+	}
 
 	_, backup := p.retiredNames(stateFile)
 	p.writes[backup] = string(settingsText)
-	return fleetText, nil
+	return withSettings(fleetText, edits)
 }
 
-// exposesServerInHostNode reports whether clients can bypass the gate to the server in the host's
-// own node.
-func (h *placedHost) exposesServerInHostNode() bool {
-	s := h.serverInHostNode()
-	return s != nil && (s.checkExposure() != nil || s.exposureWarning() != "")
+// adoptOldFiles records a host's files as those of the last run, and returns the settings that have
+// been edited in them.
+func (p *Plan) adoptOldFiles(host *placedHost) (edits []edit) {
+	record := p.before.Hosts[host.ID]
+	record.Host = host.Host
+	record.Files = Files{}
+	for _, name := range []string{ConfigFile, envFile, GateKeysFile, KeepalivedFile} {
+		if text, err := readText(p.Path(host.ID, name)); err == nil {
+			record.Files[name] = text
+			_, backup := p.retiredNames(path.Join(host.ID, name))
+			p.writes[backup] = text
+		}
+	}
+	var s *server
+	if len(host.servers) > 0 {
+		s = host.servers[0]
+		record.Servers = map[string]serverRecord{s.Name: {Group: s.Group}}
+	}
+	p.before.Hosts[host.ID] = record
+
+	file := editedFile{host: host, server: s, name: ConfigFile, existing: record.Files[ConfigFile]}
+	for _, e := range file.edits() {
+		isAdopted := e.name == commandSetting || e.name == "instance.target"
+		if e.keys != nil && !isAdopted {
+			edits = append(edits, e)
+		} else if !isAdopted {
+			p.warnf("%s has no key for %s of %s, whose earlier files are in %s",
+				FleetFile, e.name, host.Address, p.Path(replacedDir))
+		}
+	}
+	return edits
+}
+
+// withSettings returns the text of a FleetFile with the lines that replace some edits.
+func withSettings(fleetText []byte, edits []edit) ([]byte, error) {
+	var document yaml.Node
+	if err := yaml.Unmarshal(fleetText, &document); err != nil {
+		return nil, err
+	}
+	for _, e := range edits {
+		setValue(document.Content[0], e.keys, e.value)
+	}
+	return encodeYAML(&document), nil
+}
+
+// exposesServer reports whether clients can bypass the gate to one of the host's servers.
+func (h *placedHost) exposesServer() bool {
+	return slices.ContainsFunc(h.servers, func(s *server) bool {
+		return s.checkExposure() != nil || s.exposureWarning() != ""
+	})
 }
 
 // readOldHosts adds the hosts that have a directory to p.before. It returns the file that the
@@ -188,7 +238,6 @@ func (c oldConfig) record() hostRecord {
 		Voter:           !c.Replica,
 		Join:            []string{}, // nil would mark a new host
 		BootstrapExpect: c.BootstrapExpect,
-		VerbatimCommand: c.Child.Command,
 	}
 	endpoints, _ := c.Join.([]any)
 	for _, endpoint := range endpoints {
@@ -240,17 +289,10 @@ func oldOverride(model Model, config oldConfig, env variables) Placement {
 		override.Command = config.Child.Command
 	}
 
-	// The target needs an override only if it is not the one that the command leads to.
-	derived := server{Model: Model{
-		Preset:  model.Preset,
-		Command: config.Child.Command,
-		Env:     env,
-		Target:  model.Target,
-		Version: model.Version,
-	}}
-	const verbatim = true
-	_ = derived.complete(verbatim) // newLayout finds the same error
-	if target := config.Instances[0].Target; target != derived.Target {
+	// The target needs an override only if it is not where the command listens as it is written.
+	derived := server{Model: Model{Preset: model.Preset, Command: config.Child.Command, Env: env}}
+	port := cmp.Or(CommandPort([]string{derived.line()}), derived.defaultPort())
+	if target := config.Instances[0].Target; target != cmp.Or(model.Target, "http://"+loopback+":"+port) {
 		override.Target = target
 	}
 	return override

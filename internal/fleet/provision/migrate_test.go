@@ -31,11 +31,8 @@ models:
 	} {
 		put(t, dir, name, released.Replace(get(dir, name)))
 	}
-	put(t, dir, "b/l-1/hanode.yaml", strings.Replace(get(dir, "b/l-1/hanode.yaml"), "/m,", "/mine,", 1))
-	expect(t, fmt.Sprint(apply(t, dir, file).Warnings), "keeps the command that was edited by hand")
 	apply(t, dir, strings.Replace(file, "b]", "b, c]", 1))
 	expect(t, get(dir, "a/v-1/hanode.yaml"), "--shutdown-timeout")
-	expect(t, get(dir, "b/l-1/hanode.yaml"), "/mine")
 	expect(t, get(dir, "a/l-1/hanode.yaml")+get(dir, "c/v-1/hanode.yaml"), "llama-server", "vllm", "!--log-verbosity",
 		"!--shutdown-timeout")
 	apply(t, dir, strings.Replace(file, "serve /m", "serve /new", 1))

@@ -96,7 +96,7 @@ func (d *templateData) takes(s setting) bool {
 	case s.isUnder(routeSettings...):
 		return false
 	case s.isUnder(hostNodeSettings...):
-		return d.IsHostNode
+		return d.IsHostNode()
 	case s.isUnder(instanceBlock):
 		return d.Server != nil && !d.Server.IsWorker()
 	case s.isUnder("node.child"):
@@ -133,13 +133,13 @@ func (r renderer) copyFiles(key string, value *yaml.Node, dir string, files File
 	if read == nil || value.Value == "" {
 		return nil
 	}
-	content, err := read(userPath(r.dir, value.Value))
-	if err != nil {
-		return err
-	}
 	// The name follows from the path, so it stays when the file changes or another is added.
 	pathHash := sha256.Sum256([]byte(value.Value))
 	name := fmt.Sprintf("%s%s-%x", copyPrefix, notInName.ReplaceAllString(key, "-"), pathHash[:4])
+	content, err := r.secrets.readFile(value.Value, r.secrets.installedFile("", name), read)
+	if err != nil {
+		return err
+	}
 	files[path.Join(dir, name)] = content
 	*value = *newString(name)
 	return nil
@@ -169,14 +169,14 @@ func (c nodeConfig) text(count int) (string, error) {
 	if count == 0 {
 		return c.derived, nil
 	}
-	file, err := newOverlay(c.derived)
-	if err != nil {
+	var document yaml.Node
+	if err := yaml.Unmarshal([]byte(c.derived), &document); err != nil {
 		return "", err
 	}
 	for _, s := range c.settings[:count] {
-		c.apply(file.root, s)
+		c.apply(document.Content[0], s)
 	}
-	return file.text(), nil
+	return string(encodeYAML(&document)), nil
 }
 
 // apply puts a setting into the file's root mapping.

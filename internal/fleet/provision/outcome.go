@@ -56,8 +56,7 @@ func withChange(changes []Change, name string, lines []string) []Change {
 	return append(changes, Change{Paths: []string{name}, Lines: lines})
 }
 
-// retire plans to move what is no longer needed into replacedDir, where the operator's edits
-// survive. It returns the new path.
+// retire plans to move what is no longer needed into replacedDir. It returns the new path.
 func (p *Plan) retire(name, why string) string {
 	last, free := p.retiredNames(name)
 	if p.has(name) {

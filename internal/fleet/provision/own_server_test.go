@@ -41,7 +41,7 @@ func TestOwnServer_Configuration(t *testing.T) {
 		},
 		`command: "app {port}", health: /up, canary: {path: /predict, body: '{"x": 1}', interval: 5m}`: {
 			"target: http://127.0.0.1:7302/up\n",
-			`canary: {blind: true, body: "{\"x\": 1}", interval: 5m, path: /predict}`,
+			`canary: {blind: true, body: '{"x": 1}', interval: 5m, path: /predict}`,
 		},
 		`preset: tcp, command: "app {port} {port2}"`: {
 			"target: 127.0.0.1:7302", "grpc_address: 127.0.0.1:7402", `[app, "7302", "7402"]`,

@@ -69,7 +69,7 @@ func (s *server) acceptsPortSettings() bool {
 // asWritten is its line with the placeholders.
 func (s *server) needsSlotPorts(asWritten string) bool {
 	leavesDefaultPort := s.bridged() || strings.Contains(asWritten, "{port}")
-	return s.isNew && s.hasSeparateNode() && (leavesDefaultPort || s.sharesMachine)
+	return s.isNew && (leavesDefaultPort || s.sharesMachine)
 }
 
 // moveToSlotPorts sets each port of a server with several that its line does not set.
@@ -143,7 +143,7 @@ func (s *server) portWarnings(neighbors []*server) (warnings []string) {
 		return nil
 	}
 
-	if s.derivesPorts() && s.hasSeparateNode() {
+	if s.derivesPorts() {
 		warnings = append(warnings, fmt.Sprintf("with DP attention, servers on one host collide on their other ports: "+
 			"give each its own %s, at least 32 ports apart", s.kind.RendezvousFlag))
 	}

@@ -31,6 +31,8 @@ const (
 	envFile         = "node.env"
 	GateKeysFile    = "client-keys"
 	credentialsFile = "s3-credentials"
+	serverKeyFile   = "server-key"
+	serverCAFile    = "server-ca.pem"
 )
 
 // Directories on a host.
@@ -63,6 +65,11 @@ type Request struct {
 	ClusterChecksKeys bool
 	// Operator is the name in the admin's certificate of a new directory. The default is "admin".
 	Operator string
+	// GuardSecrets refuses a secret's value that an earlier run has replaced.
+	GuardSecrets bool
+	// HostsOnly is for a command that only needs to know what runs where. Its plan reads no secret,
+	// accepts edited files, and must not be written.
+	HostsOnly bool
 
 	// refound is set by Plan.Refound.
 	refound bool
@@ -89,6 +96,8 @@ type Plan struct {
 	replaced string
 	// credentials is the content of credentialsFile, or nil if the hosts need none.
 	credentials []byte
+	// secrets has read what FleetFile refers to.
+	secrets *secretReader
 	// checkNode is Request.CheckNode.
 	checkNode func(config []byte) error
 
@@ -149,10 +158,13 @@ func NewPlan(request Request) (*Plan, error) {
 		Formed:    p.before.Formed,
 		Trust:     p.before.Trust,
 	}
-	if err := p.render(p.layout, KeepalivedFile+".tmpl"); err != nil {
+	if err := p.render(p.layout); err != nil {
 		return nil, err
 	}
-	p.migrateEdits()
+	p.Warnings = append(p.Warnings, p.secrets.warnings()...)
+	if err := p.refuseEdits(); err != nil && !request.HostsOnly {
+		return nil, err
+	}
 	p.writes[targetsFile] = p.layout.metricsTargets()
 	return p, p.compare()
 }

@@ -199,44 +199,6 @@ func TestPlan_KeyRotation(t *testing.T) {
 	expect(t, get(dir, "a/client-keys"), "!"+first, second, "!ci")
 }
 
-func TestPlan_EditsByHand(t *testing.T) {
-	dir := memdir.New(t)
-	const file, config = "hosts: [a]\nmodels: {default: {preset: llamacpp, command: llama-server -m /old}}\n", "a/hanode.yaml"
-	apply(t, dir, file)
-	put(
-		t,
-		dir,
-		config,
-		strings.ReplaceAll(strings.Replace(get(dir, config), "  warm: true", "  warm: false", 1)+"nice: 5\n", "\n",
-			"\r\n"),
-	)
-	put(t, dir, "a/client-keys", get(dir, "a/client-keys")+"ci: 0123456789abcdef\n")
-	put(t, dir, "a/node.env", "MINE=1\n")
-	p := apply(t, dir, strings.NewReplacer("/old", "/new", "[a]", "[a, b]").Replace(file))
-	expect(t, get(dir, config), "/new", "warm: false", "nice: 5")
-	expect(t, get(dir, "b/client-keys"), "ci: 0123456789abcdef")
-	expect(
-		t,
-		strings.Join(p.Warnings, "\n"),
-		"edits by hand are kept",
-		filepath.Join("a", "hanode.yaml")+" (line",
-		filepath.Join("a", "node.env"),
-	)
-
-	put(t, dir, config, strings.Replace(get(dir, config), "/new", "/mine", 1))
-	for change, want := range map[string]string{
-		"-m /other":             "hanode.yaml: line 31 was edited",
-		"-m /mine, env: {B: c}": "node.env: line 1 was edited",
-	} {
-		put(t, dir, FleetFile, strings.Replace(file, "-m /old", change, 1))
-		_, err := NewPlan(Request{Dir: dir})
-		expect(t, fmt.Sprint(err), want)
-	}
-	apply(t, dir, strings.Replace(file, "/old", "/mine, env: {MINE: 1}", 1)) // the edits are now in the file
-	apply(t, dir, file)
-	expect(t, get(dir, config)+get(dir, "a/node.env"), "/old", "nice: 5", "!MINE")
-}
-
 func TestPlan_FlagsEditTheFile(t *testing.T) {
 	dir := memdir.New(t)
 	apply(t, dir,
@@ -339,9 +301,9 @@ func TestPlan_Revisions(t *testing.T) {
 	if revisionOf(diverged).Number != 8 {
 		t.Errorf("after revision 7 comes %d", revisionOf(diverged).Number)
 	}
-	put(t, dir, "w/hanode.yaml", get(dir, "w/hanode.yaml")+"nice: 5\n")
+	put(t, dir, "w/ca.pem", get(dir, "w/ca.pem")+get(older, "w/w.pem"))
 	if p = run(t, Request{Dir: dir}); ids(p.Install) != "w" || revisionOf(p).Number != 3 {
-		t.Errorf("an edit by hand installs %v", p.Install)
+		t.Errorf("another CA file installs %v", p.Install)
 	}
 }
 

@@ -141,14 +141,7 @@ func (d *Directory) checkAllListed(installed map[string]Files) error {
 // keyFilesOf returns state.KeyFiles for the content of a GateKeysFile. That has each client's keys
 // in the order of FleetFile.
 func (p *Plan) keyFilesOf(keys string) map[string]string {
-	byClient := map[string][]string{}
-	for _, line := range splitLines(keys) {
-		if words := strings.Fields(line); len(words) >= 2 && words[0] != "#" {
-			name := strings.TrimSuffix(words[0], ":")
-			byClient[name] = append(byClient[name], words[1])
-		}
-	}
-
+	byClient := keysByClient(keys)
 	entries := p.Keys
 	if len(entries) == 0 {
 		entries = map[string]clientEntry{defaultKeyName: clientEntry{}.with(ClientKeyFile)}
@@ -181,7 +174,7 @@ func rebuildRecord(host Host, installed Files) hostRecord {
 		Files:           maps.Clone(installed),
 	}
 	maps.DeleteFunc(record.Files, func(name, _ string) bool {
-		isCertificate := path.Ext(name) == ".key" || path.Ext(name) == ".pem" && path.Base(name) != "server-ca.pem"
+		isCertificate := path.Ext(name) == ".key" || path.Ext(name) == ".pem" && path.Base(name) != serverCAFile
 		return isCertificate || name == revision.File
 	})
 
@@ -192,7 +185,6 @@ func rebuildRecord(host Host, installed Files) hostRecord {
 		name := server.Dir
 		if name == "" {
 			name = server.Group + "-1"
-			record.VerbatimCommand = server.Command
 		}
 		asInstalled := strings.Join(server.Command, " ") + server.Env
 		record.Servers[name] = serverRecord{

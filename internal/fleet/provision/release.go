@@ -4,6 +4,8 @@ package provision
 
 import (
 	"regexp"
+	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/hastate/hastate/internal/state/feature"
@@ -18,11 +20,19 @@ func CheckRelease(who, version string) error {
 	return feature.CheckVersion(who, releaseNumber.FindString(version))
 }
 
-// CheckRollback refuses a hanode that is too old for a cluster's feature level. A development build
-// passes, because it may support more than the release that it names.
+// CheckRollback refuses a hanode that is too old for a cluster's feature level.
 func CheckRollback(who, version string, level uint32) error {
-	if strings.Contains(version, "devel") {
-		return nil
-	}
 	return feature.CheckRollback(who, releaseNumber.FindString(version), level)
+}
+
+// IsOlderRelease reports whether a version names an earlier release than another.
+func IsOlderRelease(version, other string) bool {
+	numbers := func(version string) (parts []int) {
+		for text := range strings.SplitSeq(releaseNumber.FindString(version), ".") {
+			number, _ := strconv.Atoi(text) // a version without a release is ruled out below
+			parts = append(parts, number)
+		}
+		return parts
+	}
+	return releaseNumber.MatchString(version) && slices.Compare(numbers(version), numbers(other)) < 0
 }

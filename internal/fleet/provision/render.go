@@ -37,11 +37,8 @@ const ServerListVersion = 1
 // renderer generates the files of the hosts.
 type renderer struct {
 	*layout
-	// dir is where the relative paths in FleetFile start.
-	dir       string
+	secrets   *secretReader
 	templates *template.Template
-	// keepalivedTemplate is the name of the template for KeepalivedFile.
-	keepalivedTemplate string
 	// recipient is the public key that backups are encrypted to.
 	recipient string
 	// gateKeys is the content of GateKeysFile.
@@ -55,15 +52,15 @@ type renderer struct {
 }
 
 // render generates the files of a layout's hosts, and records the hosts in the next state.
-func (p *Plan) render(l *layout, keepalivedTemplate string) (err error) {
+func (p *Plan) render(l *layout) (err error) {
+	p.secrets = p.newSecretReader()
 	functions := template.FuncMap{"quote": quoteYAML}
 	r := renderer{
-		layout:             l,
-		dir:                p.dir,
-		templates:          template.Must(template.New("").Funcs(functions).ParseFS(templateFiles, "*.tmpl")),
-		keepalivedTemplate: keepalivedTemplate,
-		credentials:        p.credentials,
-		checkNode:          p.checkNode,
+		layout:      l,
+		secrets:     p.secrets,
+		templates:   template.Must(template.New("").Funcs(functions).ParseFS(templateFiles, "*.tmpl")),
+		credentials: p.credentials,
+		checkNode:   p.checkNode,
 	}
 
 	// Read or generate the secrets that all hosts share.
@@ -78,7 +75,7 @@ func (p *Plan) render(l *layout, keepalivedTemplate string) (err error) {
 		}
 	}
 	r.recipient = p.next.Recipient
-	r.gateTLSFiles, err = l.GateTLS.read(p.dir)
+	r.gateTLSFiles, err = l.GateTLS.read(p.secrets)
 	if err != nil {
 		return l.root.key("gate_tls").errorf("%w", err)
 	}
@@ -93,17 +90,19 @@ func (p *Plan) render(l *layout, keepalivedTemplate string) (err error) {
 		}
 		p.next.Hosts[host.ID] = host.hostRecord
 	}
+	p.next.Secrets = p.secrets.next
+	p.next.HasSecrets = true
 	return nil
 }
 
 // renderHost returns a host's files. host.Files must still be those of the last run.
 func (r renderer) renderHost(host *placedHost) (files Files, err error) {
 	files = Files{GateKeysFile: r.gateKeys}
-	if err := r.renderConfig(host, host.serverInHostNode(), "", files); err != nil {
+	if err := r.renderConfig(host, nil, "", files); err != nil {
 		return nil, err
 	}
 	if r.VIP != "" {
-		files[KeepalivedFile], err = r.execute(r.keepalivedTemplate, host, nil)
+		files[KeepalivedFile], err = r.execute(KeepalivedFile+".tmpl", host, nil)
 		if err != nil {
 			return nil, err
 		}
@@ -114,7 +113,7 @@ func (r renderer) renderHost(host *placedHost) (files Files, err error) {
 
 	// A file that is no longer needed stays, empty, so that it replaces the installed one. Those
 	// that are still needed get their content below.
-	for _, name := range []string{envFile, gateCertFile, gateKeyFile} {
+	for _, name := range []string{envFile, serverKeyFile, serverCAFile, gateCertFile, gateKeyFile} {
 		if _, had := host.Files[name]; had {
 			files[name] = ""
 		}
@@ -126,11 +125,9 @@ func (r renderer) renderHost(host *placedHost) (files Files, err error) {
 		if err := r.renderServer(host, s, files); err != nil {
 			return nil, err
 		}
-		if s.hasSeparateNode() {
-			list.Servers = append(list.Servers, s.Name)
-		}
+		list.Servers = append(list.Servers, s.Name)
 	}
-	// A host that has lost its last separate node keeps an empty list.
+	// A host that has lost its last server keeps an empty list.
 	if _, had := host.Files[ServersFile]; had || len(list.Servers) > 0 {
 		text, err := yaml.Marshal(list)
 		if err != nil {
@@ -141,44 +138,40 @@ func (r renderer) renderHost(host *placedHost) (files Files, err error) {
 	return files, nil
 }
 
-// renderServer adds a server's files to those of its host. They are in a subdirectory if the server
-// has a separate node.
+// renderServer adds the files in a server's subdirectory to those of its host.
 func (r renderer) renderServer(host *placedHost, s *server, files Files) (err error) {
-	dir := ""
-	if s.hasSeparateNode() {
-		dir = s.Name
-		if err := r.renderConfig(host, s, dir, files); err != nil {
-			return err
-		}
+	if err := r.renderConfig(host, s, s.Name, files); err != nil {
+		return err
 	}
-	if s.hasSeparateNode() || len(s.Env) > 0 {
-		env, err := r.readVariables(host, s)
+
+	env, err := r.readVariables(host, s)
+	if err != nil {
+		return err
+	}
+	// A head sends each worker its variables.
+	for _, worker := range s.Workers() {
+		theirs, err := r.readVariables(r.host(worker.RankHost()), worker)
 		if err != nil {
 			return err
 		}
-		// A head sends each worker its variables.
-		for _, worker := range s.Workers() {
-			theirs, err := r.readVariables(r.host(worker.RankHost()), worker)
-			if err != nil {
-				return err
-			}
-			for name, value := range theirs {
-				env[adapter.RankVariable(worker.rank.Number, name)] = value
-			}
+		for name, value := range theirs {
+			env[adapter.RankVariable(worker.rank.Number, name)] = value
 		}
-		files[path.Join(dir, envFile)] = environmentFile(env)
 	}
+	files[path.Join(s.Name, envFile)] = environmentFile(env)
 
 	// Copy the operator's files that the node needs to reach its server.
 	at := r.root.key("models").key(s.Group)
 	if s.APIKeyFile != "" {
-		files[path.Join(dir, "server-key")], err = readServerKey(userPath(r.dir, s.APIKeyFile))
+		installed := r.secrets.installedFile(s.Group, serverKeyFile)
+		files[path.Join(s.Name, serverKeyFile)], err = r.secrets.readFile(s.APIKeyFile, installed, readServerKey)
 		if err != nil {
 			return at.key("api_key_file").errorf("%w", err)
 		}
 	}
 	if s.CAFile != "" {
-		files[path.Join(dir, "server-ca.pem")], err = readServerCA(userPath(r.dir, s.CAFile))
+		installed := r.secrets.installedFile(s.Group, serverCAFile)
+		files[path.Join(s.Name, serverCAFile)], err = r.secrets.readFile(s.CAFile, installed, readServerCA)
 		if err != nil {
 			return at.key("ca_file").errorf("%w", err)
 		}
@@ -186,8 +179,7 @@ func (r renderer) renderServer(host *placedHost, s *server, files Files) (err er
 	return nil
 }
 
-// execute runs a template for the node that runs the server s. If s is nil, that is the host's own
-// node, without a server.
+// execute runs a template for the node that runs the server s, or with nil for the host's own node.
 func (r renderer) execute(templateName string, host *placedHost, s *server) (string, error) {
 	var text strings.Builder
 	err := r.templates.ExecuteTemplate(&text, templateName, r.templateData(host, s))
@@ -218,7 +210,7 @@ func readServerCA(path string) (string, error) {
 func (r renderer) readVariables(host *placedHost, s *server) (map[string]string, error) {
 	env := map[string]string{}
 	for _, name := range slices.Sorted(maps.Keys(s.Env)) {
-		value, err := secretOf(s.Env[name]).read(r.dir)
+		value, err := r.secrets.read(secretOf(s.Env[name]), r.secrets.installedVariable(host, s, name))
 		if err != nil {
 			return nil, r.variablePosition(host, s, name).errorf("%w", err)
 		}
@@ -252,6 +244,21 @@ func environmentFile(env map[string]string) string {
 		fmt.Fprintf(&text, "%s=%s\n", name, value)
 	}
 	return text.String()
+}
+
+// assignment matches a variable in an envFile. Its groups are the name, and the value with its quotes.
+var assignment = regexp.MustCompile(`(?m)^[ \t]*(?:export +)?(\w+)=((?:'[^']*'|"[^"]*"|[^'"\r\n])*)`)
+
+// quoted matches a part of a value that is in quotes.
+var quoted = regexp.MustCompile(`'([^']*)'|"([^"]*)"`)
+
+// variablesIn is the inverse of environmentFile.
+func variablesIn(text string) map[string]string {
+	env := map[string]string{}
+	for _, match := range assignment.FindAllStringSubmatch(text, -1) {
+		env[match[1]] = quoted.ReplaceAllString(match[2], "$1$2")
+	}
+	return env
 }
 
 // plainScalar matches a text whose characters need no quotes in YAML.

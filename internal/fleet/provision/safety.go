@@ -26,11 +26,7 @@ func (p *Plan) checkNewBinding(host *placedHost, s *server) error {
 	if s.isNew || len(s.boundBy) == 0 || p.before.GeneratorVersion >= bindsAllServers {
 		return nil
 	}
-	dir := ""
-	if s.hasSeparateNode() {
-		dir = s.Name
-	}
-	running := Files(p.before.Hosts[host.ID].Files).ServerConfig(dir)
+	running := Files(p.before.Hosts[host.ID].Files).ServerConfig(s.Name)
 	line := strings.Join(running.Command, " ") + running.Env
 	isUnbound := func(setting string) bool { return !strings.Contains(line, setting) }
 	if len(running.Command) > 0 && slices.ContainsFunc(s.boundBy, isUnbound) {

@@ -87,10 +87,12 @@ func readSecretVariable(name string) (string, error) {
 	}
 	text := os.Getenv(name)
 	if text == "" {
-		return "", fmt.Errorf("the variable %s is empty or not set where hactl runs", name)
+		return "", fmt.Errorf("the variable %s is %w", name, errNotSet)
 	}
 	return text, nil
 }
+
+var errNotSet = errors.New("empty or not set where hactl runs")
 
 // readSecretFile returns a file's text, without the white space around it.
 func readSecretFile(dir, name string) (string, error) {

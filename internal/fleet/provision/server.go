@@ -19,8 +19,7 @@ type server struct {
 	// Model has the values for this server's host. complete adds to its Command, Env and Target.
 	Model
 	serverRecord
-	// Name is unique on the host. If the server has a separate node, it also names that node's unit
-	// and directory.
+	// Name is unique on the host. It also names the unit and the directory of the server's node.
 	Name string
 	// Remote is set if the server is one of the model's URLs, which hanode does not start.
 	Remote bool
@@ -49,6 +48,8 @@ type server struct {
 	GRPCAddress string
 	// MetricsURL is where the server has its metrics, or "" if the node is to derive that.
 	MetricsURL string
+	// writtenCommand is the command as the file has it.
+	writtenCommand []string
 	// kind has the facts about the server's preset.
 	kind kinds.Init
 	// container is the parsed command if that is "docker run" or "podman run", and otherwise nil.

@@ -112,6 +112,10 @@ func (f Files) ServerConfig(dir string) ServerConfig {
 	return server
 }
 
+// HasServerInHostNode reports whether the files are of the older layout, in which the host's own node
+// runs the first server of the default group.
+func (f Files) HasServerInHostNode() bool { return f.ServerConfig("").Group != "" }
+
 // ServerConfigs returns all servers of the host, and its workers of servers across hosts.
 func (f Files) ServerConfigs() (all []ServerConfig) {
 	for _, dir := range f.nodeDirs() {

@@ -29,11 +29,13 @@ func (b *block) DecodeForm(node *yaml.Node, _ func(*yaml.Node, any)) error {
 	return node.Decode((*map[string]any)(b))
 }
 
-// HostSettings are the blocks for all nodes of one host.
+// HostSettings are the settings for all nodes of one host.
 type HostSettings struct {
 	Gate     block `yaml:"gate,omitempty"`
 	Instance block `yaml:"instance,omitempty"`
 	Node     block `yaml:"node,omitempty"`
+
+	VIPInterface string `yaml:"vip_interface,omitempty"`
 }
 
 // setting is one value in a block. A mapping has a setting for each of its keys.
@@ -107,6 +109,7 @@ func (l *layout) readSettings() error {
 		if _, seen := l.settings.ofHost[host]; host == nil || seen {
 			return at.errorf("it is not in hosts or witness, or is listed twice")
 		}
+		host.vipInterface = l.PerHost[key].VIPInterface
 		l.settings.ofHost[host] = settingsAt(at)
 		if err := l.checkSettings(l.settings.ofHost[host], scope{host: host}); err != nil {
 			return err

@@ -170,23 +170,6 @@ func TestSettings_ErrorsNameTheirLine(t *testing.T) {
 	}
 }
 
-func TestSettings_MergeWithEditsByHand(t *testing.T) {
-	const file = "hosts: a\nmodels: {m: {preset: vllm, command: vllm serve /m%s}}"
-	const name = "a/m-1/" + ConfigFile
-	dir := memdir.New(t)
-	applyChecked(t, dir, fmt.Sprintf(file, ""))
-	edited := strings.Replace(get(dir, name), "child:", "    weight: 2\nchild:", 1) + "nice: 1\n"
-	put(t, dir, name, edited)
-
-	applyChecked(t, dir, fmt.Sprintf(file, ", instance: {capacity: 4}, node: {child: {crashes: 9}}"))
-	o := optionsOf(t, dir, "a/m-1")
-	if o.Instances[0].Weight != 2 || o.Instances[0].Capacity != 4 || o.Nice != 1 || o.Child.Crashes != 9 {
-		t.Errorf("got:\n%s", get(dir, name))
-	}
-	contradiction := fmt.Sprintf(file, ", instance: {capacity: 4, weight: 3}, node: {child: {crashes: 9}}")
-	expect(t, refusal(t, dir, contradiction), "was edited by hand")
-}
-
 func TestSettings_RestartOnlyWhatAReloadCannotKeep(t *testing.T) {
 	const file = "hosts: a\nmodels: {m: {preset: vllm, command: vllm serve /m, instance: {%s}}}"
 	dir := memdir.New(t)
@@ -266,7 +249,7 @@ func TestSettings_EveryKeyIsSettableOrRefusedOnPurpose(t *testing.T) {
 		"models: {default: {preset: vllm, command: x}, other: {preset: vllm, urls: 'http://x'}}\n"
 	dir := memdir.New(t)
 	apply(t, dir, file)
-	derived := optionsOf(t, dir, "a")
+	derived := map[string]config.Options{"a": optionsOf(t, dir, "a"), "a/default-1": optionsOf(t, dir, "a/default-1")}
 	put(t, dir, "97", get(dir, "ca.pem"))
 	put(t, dir, "key", "sk-1")
 
@@ -285,8 +268,12 @@ func TestSettings_EveryKeyIsSettableOrRefusedOnPurpose(t *testing.T) {
 			continue
 		}
 		apply(t, dir, text)
-		o := optionsOf(t, dir, "a")
-		if reflect.DeepEqual(o, derived) {
+		node := "a/default-1"
+		if s.isUnder(hostNodeSettings...) {
+			node = "a"
+		}
+		o := optionsOf(t, dir, node)
+		if reflect.DeepEqual(o, derived[node]) {
 			t.Errorf("%s changes nothing", name)
 		}
 		if _, isInRoute := inRoutes[name]; isInRoute != s.isUnder(routeSettings...) && !s.isShared() {
@@ -294,9 +281,9 @@ func TestSettings_EveryKeyIsSettableOrRefusedOnPurpose(t *testing.T) {
 		}
 
 		// The node must find the copy of a file.
-		namesCopy := strings.Contains(get(dir, "a/"+ConfigFile), copyPrefix)
-		o.FindFilesIn(filepath.Join(dir, "a"))
-		if namesCopy != strings.Contains(fmt.Sprint(o), filepath.Join(dir, "a", copyPrefix)) {
+		namesCopy := strings.Contains(get(dir, node+"/"+ConfigFile), copyPrefix)
+		o.FindFilesIn(filepath.Join(dir, node))
+		if namesCopy != strings.Contains(fmt.Sprint(o), filepath.Join(dir, node, copyPrefix)) {
 			t.Errorf("%s: the node does not look for the file in its directory", name)
 		}
 	}

@@ -16,15 +16,10 @@ const maxNodes = 257
 func (p *Plan) checkSize() error {
 	const advice = "split the fleet into several clusters, each with its own directory"
 	servers := 0
-	nodes := len(p.layout.hosts)
 	for _, host := range p.layout.hosts {
-		for _, s := range host.servers {
-			servers++
-			if s.hasSeparateNode() {
-				nodes++
-			}
-		}
+		servers += len(host.servers)
 	}
+	nodes := len(p.layout.hosts) + servers
 
 	if nodes > maxNodes {
 		return p.layout.root.key("hosts").errorf(

@@ -74,8 +74,7 @@ func (l *layout) markSharedMachine(host *placedHost) {
 // needsNewPort reports whether the host has a new server that is not remote.
 func (h *placedHost) needsNewPort() bool {
 	return slices.ContainsFunc(h.servers, func(s *server) bool {
-		_, known := h.Servers[s.Name]
-		return !known && !s.Remote
+		return h.Servers[s.Name].Slot == 0 && !s.Remote
 	})
 }
 
@@ -98,12 +97,8 @@ func (h *placedHost) assignSlots(nodeIDs map[string]bool) error {
 	}
 
 	for _, s := range h.servers {
-		if s == h.serverInHostNode() {
-			s.Slot = 0
-			continue
-		}
 		s.Slot = h.Servers[s.Name].Slot
-		if s.Slot == 0 { // the server is new, or has left the host's own node
+		if s.Slot == 0 { // the server is new, or leaves the host's own node
 			slot, ok := h.nextFreeSlot(taken)
 			if !ok {
 				return s.commandAt.errorf("host %s would have more than %d servers", h.Address, maxSlot)
@@ -144,13 +139,11 @@ func (h *placedHost) completeCommands() error {
 	containerNames := map[string]bool{}
 
 	for _, s := range h.servers {
-		record, known := before[s.Name]
-		s.isNew = !known
+		record := before[s.Name]
+		s.isNew = record.Slot == 0
 		s.Kept = record.Kept
 		s.HasSlotPorts = record.HasSlotPorts
-		// A server that must have its model under another name needs a flag for that.
-		verbatim := s.runsInHostNode() && s.served == "" && slices.Equal(s.Command, h.VerbatimCommand)
-		if err := s.complete(verbatim); err != nil {
+		if err := s.complete(); err != nil {
 			return err
 		}
 		h.Servers[s.Name] = s.serverRecord

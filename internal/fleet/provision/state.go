@@ -39,6 +39,10 @@ type state struct {
 	RemovedKeys []string `yaml:"removed_keys,omitempty"`
 	// Trust is empty while the fleet has had only one CA.
 	Trust trustRecord `yaml:"trust,omitempty"`
+	// Secrets has what the references in FleetFile stand for, by secret.reference.
+	Secrets map[string]secretRecord `yaml:"secrets,omitempty"`
+	// HasSecrets is not set in a state from an older hactl or from Rebuild, which lacks Secrets.
+	HasSecrets bool `yaml:"has_secrets,omitempty"`
 	// Rebuilt is set if the state comes from the hosts' installed files, until a run replaces it.
 	Rebuilt bool `yaml:"rebuilt,omitempty"`
 
@@ -59,14 +63,11 @@ type hostRecord struct {
 	// BootstrapExpect is the number of the first run's voters if the host is one of them, or 0.
 	// It also becomes 0 once they are no longer a majority of the voters.
 	BootstrapExpect int `yaml:"bootstrap_expect,omitempty"`
-	// VerbatimCommand is a command that the server in the host's own node runs without the flags
-	// that init adds. The server gets those when its command changes, which restarts it anyway.
-	VerbatimCommand []string `yaml:"verbatim,flow,omitempty"`
 	// LastSlot is the slot that was given out last.
 	LastSlot int `yaml:"last_slot,omitempty"`
 	// Servers is by server name.
 	Servers map[string]serverRecord `yaml:"servers,omitempty"`
-	// Files are as they were generated, without the operator's edits.
+	// Files are as they were generated.
 	Files map[string]string `yaml:"files"`
 }
 
@@ -76,13 +77,22 @@ func (r hostRecord) isEmpty() bool { return r.Files == nil }
 // serverRecord is the state of one model server.
 type serverRecord struct {
 	Group string `yaml:"group"`
-	// Slot is the number of the server's node on its host. It is 0 for the host's own node.
+	// Slot is the number of the server's node on its host. It is 0 only in an older state, in which
+	// the first server of the default group ran in the host's own node.
 	Slot int `yaml:"slot"`
 	// Kept is empty for most servers.
 	Kept keptFlags `yaml:",inline"`
 	// HasSlotPorts is set if init moves the server's HTTP, gRPC and metrics ports to those of its
 	// slot. That is decided when the server is new, because a later change would restart it.
 	HasSlotPorts bool `yaml:"slot_ports,omitempty"`
+}
+
+// dir returns the subdirectory that has the files of the server with this name.
+func (s serverRecord) dir(name string) string {
+	if s.Slot == 0 {
+		return ""
+	}
+	return name
 }
 
 // keptFlags are flags that a server runs with, although init would not add them. Removing them
@@ -92,12 +102,6 @@ type keptFlags struct {
 	Command []string `yaml:"released,flow,omitempty"`
 	Flags   []string `yaml:"kept_flags,flow,omitempty"`
 }
-
-// hasSeparateNode reports whether the server has a node, a unit and a subdirectory to itself.
-func (s serverRecord) hasSeparateNode() bool { return s.Slot > 0 }
-
-// runsInHostNode reports whether the server runs in the host's own node.
-func (s serverRecord) runsInHostNode() bool { return !s.hasSeparateNode() }
 
 // readState sets p.before, which stays empty if there is no stateFile. migratedFile is nil, unless a
 // migration has made the text of a FleetFile for a directory without one.

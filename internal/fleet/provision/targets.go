@@ -17,9 +17,7 @@ func (l *layout) metricsTargets() string {
 	for _, host := range l.hosts {
 		fmt.Fprintf(&text, "    - %q\n", host.endpoint(httpBasePort))
 		for _, s := range host.servers {
-			if s.hasSeparateNode() {
-				fmt.Fprintf(&text, "    - %q # %s\n", host.endpoint(httpBasePort+s.Slot), s.Name)
-			}
+			fmt.Fprintf(&text, "    - %q # %s\n", host.endpoint(httpBasePort+s.Slot), s.Name)
 		}
 	}
 	return text.String()

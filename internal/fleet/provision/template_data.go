@@ -19,12 +19,10 @@ import (
 type templateData struct {
 	File File
 	Host *placedHost
-	// Server is nil if the node has no model server.
-	Server *server
-	// IsHostNode is set for the host's own node.
-	IsHostNode bool
-	ID         string
-	DataDir    string
+	// Server is nil for the host's own node.
+	Server  *server
+	ID      string
+	DataDir string
 	// Up is the relative path from the node's directory to that of its host.
 	Up string
 
@@ -37,10 +35,12 @@ type templateData struct {
 	// Gate is the address of the gate's listener.
 	Gate string
 
-	// VIP is the virtual address. It and the next two fields are only for the host's own node.
+	// VIP is the virtual address. It and the next three fields are only for the host's own node.
 	VIP netip.Addr
 	// RouterID is VRRP's virtual router ID.
 	RouterID byte
+	// Interface is the one that gets the address, or a placeholder for "hanode install" to fill in.
+	Interface string
 	// Health is where keepalived checks the node.
 	Health string
 
@@ -60,14 +60,15 @@ type templateData struct {
 	Credentials bool
 }
 
-// templateData describes the node that runs the server s. If s is nil, that is the host's own node,
-// without a server.
+// IsHostNode reports whether this is the host's own node.
+func (d templateData) IsHostNode() bool { return d.Server == nil }
+
+// templateData describes the node that runs the server s, or with nil the host's own node.
 func (r renderer) templateData(host *placedHost, s *server) templateData {
 	data := templateData{
 		File:        r.File,
 		Host:        host,
 		Server:      s,
-		IsHostNode:  true,
 		ID:          host.ID,
 		DataDir:     dataDir,
 		AllowPaths:  r.allowedPaths(),
@@ -75,9 +76,8 @@ func (r renderer) templateData(host *placedHost, s *server) templateData {
 		Credentials: r.credentials != nil,
 	}
 	slot := 0
-	if s != nil && s.hasSeparateNode() {
+	if s != nil {
 		slot = s.Slot
-		data.IsHostNode = false
 		data.ID = host.nodeID(s.Name)
 		data.DataDir = path.Join(ServerDataDir, s.Name)
 		data.Up = "../"
@@ -104,12 +104,13 @@ func (d *templateData) setAddresses(slot int) {
 	d.HTTP = address(bind, httpBasePort)
 	d.Gate = address(bind, gateBasePort)
 
-	if d.File.VIP != "" && d.IsHostNode {
+	if d.File.VIP != "" && d.IsHostNode() {
 		d.VIP = d.File.vip()
 		d.Gate = address(allInterfaces, gateBasePort) // the virtual address comes and goes
 		d.Health = address(cmp.Or(bind, "127.0.0.1"), httpBasePort)
-		// The router ID is the address's last byte, except that 0 is not a valid ID.
-		d.RouterID = cmp.Or(d.VIP.As16()[15], 255)
+		// By default the router ID is the address's last byte, except that 0 is not a valid ID.
+		d.RouterID = cmp.Or(byte(d.File.VIPRouterID), d.VIP.As16()[15], 255)
+		d.Interface = cmp.Or(d.Host.vipInterface, d.File.VIPInterface, "INTERFACE_FOR_"+d.VIP.String())
 	}
 }
 

@@ -146,11 +146,6 @@ func (s *server) warnings() (warnings []string) {
 func (s *server) commandWarnings() (warnings []string) {
 	warnf := func(format string, args ...any) { warnings = append(warnings, fmt.Sprintf(format, args...)) }
 
-	// The list of changes shows the added flags only for a server with a separate node.
-	if len(s.addedFlags) > 0 && s.runsInHostNode() {
-		warnf("the server's command in each %s also has %s: to keep it as written, set verbatim: true in %s",
-			ConfigFile, strings.Join(s.addedFlags, " "), FleetFile)
-	}
 	if warning := s.metricsWarning(); warning != "" {
 		warnings = append(warnings, warning)
 	}

@@ -98,6 +98,10 @@ func (r *Recorder) Record(c Call) {
 		Target:  describe(c.Request),
 		Outcome: code.String(), // an error text can quote the request
 	}
+	if action, target, ok := describeFleetCommand(c.Request); ok {
+		e.Action = action
+		e.Target = target
+	}
 	cause := hastate.FromStatus(c.Err)
 	leaderless := false
 	if errors.Is(cause, hastate.ErrOutcomeUnknown) {

@@ -13,10 +13,11 @@ const DrainedSession = "drained"
 // Drained has the hosts that "hactl host drain" has taken out of service, by their IDs.
 type Drained map[string]Drain
 
-// Drain says who has drained a host, and when.
+// Drain says who has drained a host, when and why.
 type Drain struct {
-	By string    `json:"by"`
-	At time.Time `json:"at"`
+	By     string    `json:"by"`
+	At     time.Time `json:"at"`
+	Reason string    `json:"reason,omitempty"`
 }
 
 // ParseDrained returns no hosts for anything that is not a Drained.

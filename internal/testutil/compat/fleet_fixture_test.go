@@ -4,6 +4,7 @@ package compat
 
 import (
 	"encoding/json"
+	"fmt"
 	"io/fs"
 	"maps"
 	"os"
@@ -59,7 +60,7 @@ func TestFixture_FleetDirectory(t *testing.T) {
 func testFleetDirectory(t *testing.T, release string) {
 	t.Helper()
 	for name, want := range map[string]struct{ file, node, added string }{
-		"init": {"10.0.0.1/hanode.yaml", `"target":"http://127.0.0.1:8080"`, "10.0.0.4/hanode.yaml"},
+		"init": {"10.0.0.1/hanode.yaml", `"target":"http://127.0.0.1:8080"`, "10.0.0.4/default-1/hanode.yaml"},
 		"fleet": {
 			"10.0.0.1/chat-gpu1/hanode.yaml", `"target":"http://127.0.0.1:7303"`, "10.0.0.4/chat-gpu2/hanode.yaml",
 		},
@@ -88,6 +89,14 @@ func testFleetDirectory(t *testing.T, release string) {
 					if path == "app-gate/gate.yaml" && hosts != nil {
 						released = strings.Replace(released, `"10.0.0.3:7001"`, `"10.0.0.3:7001", "10.0.0.4:7001"`, 1)
 					}
+					// The server of the model default leaves the host's own node.
+					if node, server, has := strings.Cut(released, `,"instances":`); has && name == "init" {
+						released = node + "}"
+						moved := after[filepath.Dir(path)+"/default-1/hanode.yaml"]
+						if !strings.HasSuffix(moved, strings.Replace(server, ":8080", ":7302", 1)) {
+							t.Errorf("%s had the server %s, which is now %s", path, server, moved)
+						}
+					}
 					if after[path] != released {
 						t.Errorf("%s:\n got %s\nwant %s", path, after[path], released)
 					}
@@ -99,6 +108,34 @@ func testFleetDirectory(t *testing.T, release string) {
 					after[want.added], after["10.0.0.4/client-keys"])
 			}
 		})
+	}
+}
+
+// Release 0.7.0 kept edits, and ran the server of the model default in the host's own node.
+func TestFixture_EditedDefaultModel(t *testing.T) {
+	dir := filepath.Join(unpack(t, "v0.7.0", "init"), "prod")
+	_, err := pki.Init(dir, 2*365*24*time.Hour)
+	must(t, err)
+	write := func(name, text string) { must(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600)) }
+	const config = "10.0.0.1/hanode.yaml"
+	edits := strings.NewReplacer("model.gguf", "new.gguf", "    target:", "    weight: 2\n    target:")
+	write(config, edits.Replace(readFile(t, dir, config)))
+	write("10.0.0.1/node.env", "THREADS=4\n")
+
+	_, err = provision.NewPlan(provision.Request{Dir: dir})
+	_, lines, found := strings.Cut(fmt.Sprint(err), "\nmodels:\n  default:\n")
+	if !found {
+		t.Fatalf("want the lines for fleet.yaml, got: %v", err)
+	}
+	write(provision.FleetFile, readFile(t, dir, provision.FleetFile)+lines)
+	plan, err := provision.NewPlan(provision.Request{Dir: dir})
+	must(t, err)
+	must(t, plan.Write())
+	moved := readFile(t, dir, "10.0.0.1/default-1/hanode.yaml") + readFile(t, dir, "10.0.0.1/default-1/node.env")
+	for _, want := range []string{"new.gguf", "weight: 2", "THREADS=4"} {
+		if !strings.Contains(moved, want) {
+			t.Errorf("the server lacks %q:\n%s", want, moved)
+		}
 	}
 }
 

@@ -27,10 +27,12 @@ func TestFixture_InitDirectory(t *testing.T) {
 	if len(plan.Hosts) != 4 || plan.URL() != "https://10.0.0.100:8443" {
 		t.Errorf("hosts %v, URL %s", plan.Hosts, plan.URL())
 	}
-	if after := readFile(t, dir, "10.0.0.1", provision.ConfigFile); after != before {
+	// Only its server leaves an existing host's own node.
+	after := readFile(t, dir, "10.0.0.1", provision.ConfigFile)
+	if node, _, _ := strings.Cut(before, "\n# The model server."); !strings.HasPrefix(after, node) {
 		t.Errorf("the configuration of an existing host changed to:\n%s", after)
 	}
-	added := readFile(t, dir, "10.0.0.4", provision.ConfigFile)
+	added := readFile(t, dir, "10.0.0.4", provision.ConfigFile) + readFile(t, dir, "10.0.0.4/default-1/hanode.yaml")
 	for _, want := range []string{"kind: llamacpp", "/srv/model.gguf", "to: /mnt/backups/prod", "10.0.0.3:7001"} {
 		if !strings.Contains(added, want) {
 			t.Errorf("the added host lacks %q:\n%s", want, added)
@@ -65,23 +67,24 @@ func TestFixture_EditedInitDirectory(t *testing.T) {
 	before := readFile(t, dir, "10.0.0.2", provision.ConfigFile)
 	_, err := pki.Init(dir, 2*365*24*time.Hour)
 	must(t, err)
-	warnings := strings.Join(apply("10.0.0.4").Warnings, "\n")
-	after := readFile(t, dir, "10.0.0.2", provision.ConfigFile)
-	if after != before ||
-		!strings.Contains(warnings, "10.0.0.2/hanode.yaml (line 4)") ||
-		strings.Contains(warnings, "10.0.0.1/") {
-		t.Errorf("%s\nwarnings: %s", after, warnings)
+	apply("10.0.0.4")
+	if kept := readFile(t, dir, "replaced/10.0.0.2-hanode.yaml.1"); kept != before {
+		t.Errorf("the earlier file is kept as:\n%s", kept)
 	}
-	edit(provision.FleetFile, "", "", "  embed: {preset: llamacpp, command: llama-server --embedding}\n")
+	edit(
+		provision.FleetFile,
+		"models:\n",
+		"models:\n  embed: {preset: llamacpp, command: llama-server --embedding}\n",
+		"",
+	)
 	apply()
 	for name, wanted := range map[string][]string{
-		"10.0.0.4/hanode.yaml": {"new.gguf", "profile: wan"},
-		"10.0.0.4/node.env":    {"HF_TOKEN=x"},
-		"10.0.0.4/client-keys": {"ci: 0123"},
-		"10.0.0.1/node.env":    {"ONLY=1"},
-		"10.0.0.2/hanode.yaml": {
-			"node_id: 10.0.0.2\n", "data_dir: /var/lib/hanode\n", "nice: 5", "new.gguf, --metrics]", "group: embed",
-		},
+		"10.0.0.4/default-1/hanode.yaml": {"new.gguf", "profile: wan"},
+		"10.0.0.4/default-1/node.env":    {"HF_TOKEN=x"},
+		"10.0.0.4/client-keys":           {"ci: 0123"},
+		"10.0.0.1/default-1/node.env":    {"ONLY=1"},
+		"10.0.0.2/default-1/hanode.yaml": {"new.gguf, --metrics"},
+		"10.0.0.2/hanode.yaml":           {"node_id: 10.0.0.2\n", "data_dir: /var/lib/hanode\n", "nice: 5", "group: embed"},
 	} {
 		for _, want := range wanted {
 			if text := readFile(t, dir, name); !strings.Contains(text, want) {

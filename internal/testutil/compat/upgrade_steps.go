@@ -3,7 +3,9 @@
 package compat
 
 import (
+	"fmt"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
@@ -33,11 +35,28 @@ func runWithUpgradeSteps(t *testing.T, run runFunc, args []string) (code int, st
 			editRefusedFile(t, stderr, allowExposed)
 		case strings.Contains(stderr, `"backup_to: none"`):
 			editRefusedFile(t, stderr, func(lines []string, _ int) []string { return append(lines, "backup_to: none") })
+		case strings.Contains(stderr, "the server's command: {gpu} needs gpus"):
+			args = moveFlagsToFile(t, args, "gpus: [0]")
+		case strings.Contains(stderr, "the server's command: {name}, {version} and {digest} need"):
+			args = moveFlagsToFile(t, args, "version: m:v1")
 		default:
 			return code, stderr
 		}
 	}
 	return code, stderr
+}
+
+// moveFlagsToFile writes the fleet.yaml that the flags of "hactl init" stand for, with one more key for
+// its model. It returns the arguments for that file.
+func moveFlagsToFile(t *testing.T, args []string, key string) []string {
+	t.Helper()
+	flag := func(name string) string { return args[slices.Index(args, name)+1] }
+	command := strings.Join(args[slices.Index(args, "--")+1:], " ")
+	text := fmt.Sprintf("hosts: [%s]\nwitness: %s\nmodels: {default: {preset: %s, command: %q, %s}}\n",
+		flag("--hosts"), flag("--witness"), flag("--preset"), command, key)
+	must(t, os.MkdirAll(flag("--dir"), 0o700))
+	must(t, os.WriteFile(filepath.Join(flag("--dir"), "fleet.yaml"), []byte(text), 0o600))
+	return []string{"init", "--dir", flag("--dir")}
 }
 
 // allowExposed adds the key before the command in a line, whose mapping may have either style.

@@ -2,7 +2,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # Drains or resumes the host's model servers. The arguments are those of hanode.
 
-# This is exitShuttingDown in drain.go.
+# This is exitShuttingDown in resume.go.
 shutting_down=75
 
 # "reboot" returns before the host goes down, and logind may delay that further.

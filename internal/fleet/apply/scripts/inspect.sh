@@ -31,6 +31,13 @@ echo machine $(cat /proc/sys/kernel/random/boot_id) $(readlink /proc/self/ns/net
 if grep -rqsE '^ *(Bind(ReadOnly)?Paths|Root(Directory|Image)) *=' /etc/systemd/system/hanode*.d; then
   echo mounts yes
 fi
+if [ -s /etc/systemd/system/hanode.service.d/override.conf ] &&
+  ! ls /etc/systemd/system/hanode@*.service.d/override.conf >/dev/null 2>&1; then
+  echo override hanode
+fi
+if dpkg --status hastate >/dev/null 2>&1 || rpm -q hastate >/dev/null 2>&1; then
+  echo packaged yes
+fi
 echo architecture $(uname -m)
 if grep -qsx 'Package: dpkg' /var/lib/dpkg/status; then
   echo format .deb

@@ -58,5 +58,8 @@ restore_package() {
 reload_nodes() {
   if systemctl -q is-active hanode; then
     hanode install --upgrade
+  elif systemctl -q is-active hanode-gate; then
+    # The package reloads the gate too, but does not fail if that is refused.
+    systemctl reload hanode-gate
   fi
 }

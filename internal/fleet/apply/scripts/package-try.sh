@@ -1,7 +1,7 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
-# Unpacks the package on standard input, and has its hanode check the installed files. It prints a
-# line that begins with "refused" for each objection. The argument is .deb or .rpm.
+# Unpacks the package on standard input, and has its hanode check the installed files. It prints its
+# version, and a line that begins with "refused" for each objection. The argument is .deb or .rpm.
 set -e
 
 # Programs cannot run in /run or /tmp on many hosts.
@@ -16,7 +16,8 @@ else
   mkdir files
   rpm2cpio package | (cd files && cpio --quiet -id)
 fi
-files/usr/bin/hanode version >/dev/null
+version=$(files/usr/bin/hanode version)
+printf '\nversion %s\n' "$version"
 
 # An older release reads no hashed keys. The installed package gives it the plain ones when it goes.
 if [ -e "$CONFIG_DIR/.client-keys" ]; then
