@@ -42,7 +42,7 @@ type cluster struct {
 
 // describe places the hosts, and returns their fleet.yaml. Two hosts get a witness.
 func (c *cluster) describe() string {
-	var ips, urls, targets []string
+	var ips, urls []string
 	subnet := initdir.Subnet()
 	for i := range c.Hosts {
 		h := &host{ip: fmt.Sprint(subnet, i+1)}
@@ -50,12 +50,8 @@ func (c *cluster) describe() string {
 			h.urls = append(h.urls, fmt.Sprintf("http://%s:%d", h.ip, serverPort+j))
 		}
 		c.hosts, ips, urls = append(c.hosts, h), append(ips, h.ip), append(urls, h.urls...)
-		targets = append(targets, fmt.Sprintf("%s: {target: %q}", h.ip, h.urls[0]))
 	}
 	servers := "urls: [" + strings.Join(urls, ", ") + "]"
-	if c.PerHost == 1 { // the host's own node has the server
-		servers = "per_host: {" + strings.Join(targets, ", ") + "}"
-	}
 	text := fmt.Sprintf("hosts: [%s]\nprofile: %s\nmodels: {default: {preset: vllm, %s}}\n", strings.Join(ips, ", "), c.Profile, servers)
 	if c.Hosts == 2 {
 		c.hosts = append(c.hosts, &host{ip: subnet + "3"})

@@ -99,6 +99,9 @@ func (r *Rig) startInit(ctx context.Context, name string) (*Front, error) {
 		if gate != AppGate {
 			f.client = &tls.Config{RootCAs: dir.Admin.RootCAs}
 			args = []string{"run", "--config", dir.Path(ip + "/hanode.yaml"), "--data-dir", filepath.Join(r.Dir, ip), "--nice", "0"}
+			if gate == Init { // one process has the gate and watches the engine
+				args = append(args, "--instance-kind", "vllm", "--instance-target", "http://"+r.engine)
+			}
 			if r.PProf {
 				f.Profiles, args = []string{ip + ":7101"}, append(args, "--pprof")
 			}

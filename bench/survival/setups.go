@@ -118,7 +118,11 @@ func (d *deployment) configureRouter(context.Context) (err error) {
 func (d *deployment) configureInit(ctx context.Context) error {
 	dir, err := initdir.Write(ctx, d.o.Hactl, d.dir, "--hosts", d.hosts[0].ip+","+d.hosts[1].ip, "--witness", d.front().ip, "--preset", d.o.preset())
 	for _, h := range d.hosts {
-		d.addNode(h, "run", "--data-dir", d.file(h, ".data"), "--config", dir.Path(h.ip+"/hanode.yaml"))
+		args := []string{"run", "--data-dir", d.file(h, ".data"), "--config", dir.Path(h.ip + "/hanode.yaml")}
+		if h.server != "" { // a host is one process here, so its own node gets the server
+			args = append(args, "--instance-kind", d.o.preset())
+		}
+		d.addNode(h, args...)
 	}
 	d.admin, d.clientEnv = dir.Admin, []string{"API_KEY_" + d.name + "=" + dir.Key}
 	if d.name == initSetup {

@@ -83,6 +83,11 @@ func startInitCluster(
 		h := scriptedHost{address, filepath.Join(prod, address)}
 		path := filepath.Join(h.dir, "hanode.yaml")
 		config, err := os.ReadFile(path)
+		// A host is one process here, so its own node gets the server.
+		ofServer, _ := os.ReadFile(filepath.Join(h.dir, "default-1", "hanode.yaml")) // the witness has none
+		if _, server, found := strings.Cut(string(ofServer), "\ninstances:"); found {
+			config = append(config, "instances:"+server...)
+		}
 		if err == nil && settings == defaultSettings {
 			config, err = withDefaults(config, command)
 		}

@@ -159,9 +159,9 @@ func TestProduction_ApplyInterrupted(t *testing.T) {
 	began := time.Now()
 	s.expect(
 		op,
-		applyNow+" >first 2>&1 & until grep -q reloading first; do sleep 0.1; done; "+applyNow+" && exit 9; wait $!",
+		applyNow+" >first 2>&1 & until grep -q reloading first; do sleep 0.1; done; "+applyNow+" && wait $!",
 		0,
-		"another apply is running, by op@host9",
+		"waiting for the lock, which op@host9 holds", "planning again",
 	)
 	whole := time.Since(began)
 	kills := 0

@@ -37,7 +37,7 @@ func TestProduction_Install(t *testing.T) {
 		operatorHost,
 		`hactl init --hosts 10.0.0.1,10.0.0.2 --witness 10.0.0.3 --vip 10.0.0.100 --dir prod --backup-to /mnt/backups/prod \
 		--preset vllm -- /opt/env/bin/vllm --model /srv/model --host 127.0.0.1
-		echo HF_HOME=/srv/cache/hf | tee prod/10.0.0.{1,2}/node.env`,
+		echo HF_HOME=/srv/cache/hf | tee prod/10.0.0.{1,2}/default-1/node.env`,
 	)
 	for _, step := range []func(*site){
 		refusedInstalls, firstInstalls, failedChanges, interruptedChanges, sharedBackups, hungNode, rebootAndPurge,
@@ -49,7 +49,8 @@ func TestProduction_Install(t *testing.T) {
 // change installs host 1 again, with these lines in node.env. The copy is already there.
 func change(lines ...string) string {
 	return fmt.Sprintf(
-		"cd /home/op; printf '%%s\\n' HF_HOME=/srv/cache/hf %s >10.0.0.1/node.env; hanode install --force 10.0.0.1",
+		"cd /home/op; printf '%%s\\n' HF_HOME=/srv/cache/hf %s >10.0.0.1/default-1/node.env; "+
+			"hanode install --force 10.0.0.1",
 		strings.Join(lines, " "),
 	)
 }
@@ -105,18 +106,18 @@ func firstInstalls(s *site) {
 
 func failedChanges(s *site) {
 	server := s.on(1, serverPID)
-	s.expect(1, change("HANODE_LOG_LEVEL=warn")+"; systemctl reload hanode; echo server=$("+serverPID+")", 0,
+	s.expect(1, change("HANODE_LOG_LEVEL=warn")+"; systemctl reload hanode@default-1; echo server=$("+serverPID+")", 0,
 		"server="+server)
 	s.expect(1, change("'WORD=new # note'"), 0, "the comment after WORD")
 	s.expect(1, serverVariables, 0, "WORD=new # note")
 	s.expect(1, change("FAULT=typo"), 1, "| ValueError: typo", "the previous configuration is running")
 	s.expect(1, serverVariables, 0, "WORD=new")
-	s.expect(1, change("HANODE_DATA_DIR=/var/lib/hanode/other"), 1, "needs a restart",
+	s.expect(1, change("HANODE_DATA_DIR=/var/lib/hanode-servers/default-1/other"), 1, "needs a restart",
 		"the previous configuration is running")
 
 	// Without install nothing is undone, but reload and status give the cause.
 	s.awaitHealthy()
-	s.expect(1, "echo FAULT=edited >>/etc/hanode/node.env; systemctl reload hanode", 1)
+	s.expect(1, "echo FAULT=edited >>/etc/hanode/default-1/node.env; systemctl reload hanode@default-1", 1)
 	s.await(operatorHost, "hactl status", "ValueError: edited")
 	s.on(1, change("WORD=good"))
 }

@@ -139,7 +139,7 @@ func TestProduction_MaintenanceRollingReboot(t *testing.T) {
 	s := newMaintainedSite(t)
 	load := s.appLoad()
 
-	// The loop of the manual.
+	// The command of the manual.
 	page, err := os.ReadFile("../../docs/maintenance.md")
 	if err != nil {
 		t.Fatal(err)
@@ -148,9 +148,9 @@ func TestProduction_MaintenanceRollingReboot(t *testing.T) {
 	for _, host := range s.hosts {
 		booted[host] = s.pid(host)
 	}
-	_, loop, _ := strings.Cut(string(page), "```sh\nfor host in")
-	loop, _, _ = strings.Cut(loop, "```")
-	t.Log(s.on(op, "for host in"+loop))
+	_, flags, _ := strings.Cut(string(page), "```sh\nhactl host reboot")
+	flags, _, _ = strings.Cut(flags, "\n")
+	t.Log(s.on(op, "hactl host reboot --yes --run true"+flags))
 	for _, host := range s.hosts {
 		if s.pid(host) == booted[host] {
 			t.Fatalf("host %d has not rebooted", host)

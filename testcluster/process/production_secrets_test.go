@@ -22,7 +22,7 @@ witness: 10.0.0.3
 vip: 10.0.0.100
 keys: {default: [client-key], shop: [plantedClientKeyOfTheShop]}
 models:
-  default: {preset: vllm, command: /opt/vllm serve /srv --served-model-name own --port 8000, env: {TOKEN: plantedOwn}}
+  own: {preset: vllm, command: /opt/vllm serve /srv --served-model-name own --port 8000, env: {TOKEN: plantedOwn}}
   chat: {preset: vllm, command: /opt/vllm serve /srv, env: {TOKEN: plantedChat}, api_key_file: chat-key}
 `
 
@@ -57,7 +57,7 @@ func TestProduction_ApplySecrets(t *testing.T) {
 	load.proceed()
 
 	// A server is confined from its next start. Its own node's keys must be hidden too.
-	s.on(1, "hanode install --restart hanode@chat-1; hanode install --restart hanode")
+	s.on(1, "hanode install --restart hanode@chat-1; hanode install --restart hanode@own-1")
 	expectSeen("chat", "plantedChat")
 	expectSeen("own", "plantedOwn")
 	s.expect(op, keyStatus(1, "shop-key"), 0, "status 200")

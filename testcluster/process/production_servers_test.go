@@ -101,7 +101,7 @@ func vllmOnHosts(t *testing.T) hostedServer {
 	name := realModel + ":" + realTag
 	return hostedServer{
 		binds: binds,
-		setup: "mkdir -p " + dropIns + "; echo '" + sandbox + "' >" + dropIns + "/override.conf",
+		setup: "mkdir -p " + serverDropIns + "; echo '" + sandbox + "' >" + serverDropIns + "/override.conf",
 		flags: "--preset vllm --model " + name,
 		command: *vllmEnv + "/bin/vllm serve /srv/model --served-model-name " + name + " --host 127.0.0.1 " +
 			scriptedVLLM.flags,
@@ -149,10 +149,12 @@ func (s *site) followPage(server hostedServer) {
 		s.on(2, script+"\n:")
 	}
 	onServers(server.setup)
-	s.on(
-		operatorHost,
-		page.configure+"\nprintf '%s\\n' "+strings.Join(server.variables, " ")+" | tee prod/10.0.0.{1,2}/node.env",
-	)
+	s.on(operatorHost, page.configure)
+	for _, variable := range server.variables {
+		name, value, _ := strings.Cut(variable, "=")
+		s.on(operatorHost, "grep -q '^    env:' prod/fleet.yaml || echo '    env:' >>prod/fleet.yaml\n"+
+			"echo '      "+name+`: "`+value+`"' >>prod/fleet.yaml`)
+	}
 	if server.pull != "" {
 		s.expect(operatorHost, page.install, 1, "ollama pull", "run apply again")
 		s.await(operatorHost, "hactl status", "ollama pull")
@@ -176,7 +178,7 @@ func (s *site) followPage(server hostedServer) {
 func (s *site) awaitQuietLog(host int) {
 	s.t.Helper()
 	const script = `since=$(date +%s); sleep 5
-log=$(journalctl -q -u hanode --since @$since) || exit
+log=$(journalctl -q -u 'hanode*' --since @$since) || exit
 if [ "$(wc -l <<<"$log")" -le 4 ]; then echo "the log is quiet"; else echo "$log"; fi`
 	s.await(host, script, "the log is quiet")
 }
@@ -186,7 +188,7 @@ func (s *site) upgradeAndReboot() {
 	for _, host := range []int{1, 2} {
 		server := "ps -o pid= --ppid $(pgrep -f '^hanode: guards')"
 		before := s.on(host, server)
-		s.on(host, "dpkg --force-confold -i /srv/hastate.deb; systemctl reload hanode")
+		s.on(host, "dpkg --force-confold -i /srv/hastate.deb; hanode install --upgrade")
 		if after := s.on(host, server); after != before {
 			s.t.Errorf("the upgrade of host %d replaced the model server %s with %s", host, before, after)
 		}

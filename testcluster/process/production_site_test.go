@@ -35,8 +35,9 @@ var (
 const witnessHost, operatorHost = 3, 9
 
 const (
-	siteRelay, siteServer = "127.0.0.1:8079", "127.0.0.1:8080"
+	siteRelay, siteServer = "127.0.0.1:8079", "127.0.0.1:7302"
 	dropIns               = "/etc/systemd/system/hanode.service.d"
+	serverDropIns         = "/etc/systemd/system/hanode@.service.d"
 	// siteTimeout covers the start of a Python server with cold caches on a busy machine.
 	siteTimeout = 10 * time.Minute
 )
@@ -169,7 +170,7 @@ func (s *site) awaitHealthy() {
 	s.t.Helper()
 	s.await(
 		operatorHost,
-		`s=$(hactl status); echo "$s"; [[ $s = *"1 of 1 eligible"* && $s = *"voters: 3 of 3"* ]]; `+
+		`s=$(hactl status -o wide); echo "$s"; [[ $s = *"1 of 1 eligible"* && $s = *"voters: 3 of 3"* ]]; `+
 			`echo "loaded $(grep -cE ':[0-9]+ +ready' <<<"$s")"`,
 		"loaded 2",
 	)
@@ -233,8 +234,8 @@ func inNetworkOf[T any](pid int, open func(network, address string) (T, error), 
 // site's first tool call stops halfway, and its host is stored in stalled.
 func (s *site) relay(host int, stalled *atomic.Int32) {
 	s.on(host,
-		"mkdir -p "+dropIns+"; printf '[Service]\\nEnvironment=HANODE_INSTANCE_ADDRESS="+siteRelay+"\\n' >"+dropIns+
-			"/relay.conf")
+		"mkdir -p "+serverDropIns+"; printf '[Service]\\nEnvironment=HANODE_INSTANCE_ADDRESS="+siteRelay+"\\n' >"+
+			serverDropIns+"/relay.conf")
 	pid := s.pid(host)
 	listener, err := inNetworkOf(pid, net.Listen, siteRelay)
 	if err != nil {
