@@ -161,6 +161,7 @@ Exit codes: 0 ok, 1 failed, 2 usage, 3 no leader, 4 outcome unknown, 5 permissio
 		a.applyCmd(), a.restartCmd(), a.logsCmd(), a.resetCmd(), a.debugCmd(), a.loginCmd(), a.lockoutCmd(),
 		a.hostCmd(),
 	)
+	groupCommands(root)
 	a.addVersionFlag(root)
 	acceptInputForms(root)
 	root.InitDefaultCompletionCmd()

@@ -140,9 +140,9 @@ func TestProduction_TeamTakesTurns(t *testing.T) {
 
 	s.on(op, "mkdir ann && mv prod ann/")
 	step("ann", applyNow+withPackage+push)
-	step("bob", pull+addKey("web")+applyNow+push)
+	step("bob", pull+"hactl login --dir prod && "+addKey("web")+applyNow+push)
 	s.expect(op, as("ann", applyNow), 1, "would undo what bob has applied")
-	step("ann", pull+addKey("batch")+applyNow+push)
+	step("ann", pull+"hactl login --dir prod && "+addKey("batch")+applyNow+push)
 	step("bob", pull+applyDry+" && hactl logs chat >/dev/null")
 	step("bob", "cmp prod/client-key-batch ../ann/prod/client-key-batch")
 	for _, host := range s.hosts {
@@ -153,7 +153,7 @@ func TestProduction_TeamTakesTurns(t *testing.T) {
 	s.on(op, "cp -r ann ann-kept && cp -r bob bob-kept && rm -r ann bob")
 	step("carol", pull+"hactl login --dir prod && hactl status && "+applyDry)
 	step("carol", "hactl lockout --dir prod --yes && "+applyDry)
-	s.expect(op, as("carol", "hactl audit | grep apply/ | grep -owE 'ann|bob|carol' | sort -u"), 0, "ann\nbob\ncarol")
+	s.expect(op, as("carol", "hactl audit | grep -w apply | grep -owE 'ann|bob|carol' | sort -u"), 0, "ann\nbob\ncarol")
 	for _, kept := range []string{"ann-kept", "bob-kept"} {
 		s.on(op, "hactl cert issue forged --role admin --dir "+kept+"/prod")
 		for _, cert := range []string{"admin", "forged", "10.0.0.1/10.0.0.1"} {

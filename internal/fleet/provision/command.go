@@ -4,7 +4,6 @@ package provision
 
 import (
 	"cmp"
-	"fmt"
 	"maps"
 	"net/url"
 	"path"
@@ -26,9 +25,9 @@ var (
 	rolloutPlaceholder = regexp.MustCompile(`\{(?:name|version|digest)\}`)
 )
 
-// complete derives the server's target, and the rest of its command and environment. With verbatim,
-// bindToLoopback and addServerFlags are skipped.
-func (s *server) complete(verbatim bool) (err error) {
+// complete derives the server's target, and the rest of its command and environment.
+func (s *server) complete() (err error) {
+	s.writtenCommand = s.Command
 	s.kind = kinds.Of(s.Preset).Init
 	if err := s.checkCommand(); err != nil {
 		return err
@@ -66,16 +65,14 @@ func (s *server) complete(verbatim bool) (err error) {
 	if s.Target == "" {
 		s.Target = "http://127.0.0.1:" + s.choosePort(asWritten, slot.first)
 	}
-	if !verbatim {
-		s.bindToLoopback()
-	}
+	s.bindToLoopback()
 	// A container gets only the variables that its options name.
 	if s.container != nil {
 		for _, name := range slices.Sorted(maps.Keys(s.Env)) {
 			s.addContainerOptions("-e", name)
 		}
 	}
-	if !verbatim && s.takesFlags() {
+	if s.takesFlags() {
 		s.addServerFlags()
 	}
 	s.addKeptFlags()
@@ -104,25 +101,14 @@ func (s *server) checkCommand() error {
 	program := path.Base(s.Command[0])
 	switch {
 	case rolloutPlaceholder.MatchString(strings.Join(s.Command, " ")) && s.Version == "":
-		return s.refuseOrWarn("{name}, {version} and {digest} need the model that it starts with: "+
+		return s.commandAt.errorf("{name}, {version} and {digest} need the model that it starts with: "+
 			"describe it in %s, with version: NAME:VERSION", FleetFile)
 	case strings.Contains(s.line(), "{gpu}") && s.gpus == "":
-		return s.refuseOrWarn("{gpu} needs gpus")
+		return s.commandAt.errorf("{gpu} needs gpus")
 	case program == "sudo" || program == "doas":
-		return s.refuseOrWarn("remove %s: the service cannot become another user, "+
+		return s.commandAt.errorf("remove %s: the service cannot become another user, "+
 			"and 'hanode install' gives it access to GPUs, Docker and Podman", s.Command[0])
 	}
-	return nil
-}
-
-// refuseOrWarn returns an error about the command if the server has a separate node. For the server
-// in the host's own node, it records a warning and returns nil: the operator may complete that
-// command on the hosts.
-func (s *server) refuseOrWarn(format string, args ...any) error {
-	if s.hasSeparateNode() {
-		return s.commandAt.errorf(format, args...)
-	}
-	s.completionWarnings = append(s.completionWarnings, fmt.Sprintf(format, args...))
 	return nil
 }
 
@@ -183,9 +169,8 @@ func (s *server) choosePort(asWritten, slotPort string) string {
 		return s.publishPort(slotPort, serverPort)
 	case strings.Contains(asWritten, "{port}"):
 		return slotPort
-	case namedPort != "" || s.runsInHostNode() || len(s.Command) == 0:
-		// Keep a port that the operator has chosen. The server in the host's own node keeps its
-		// default port, and so does one that hanode does not start.
+	case namedPort != "" || len(s.Command) == 0:
+		// Keep a port that the operator has chosen, or that of a server that hanode does not start.
 		return serverPort
 	case s.takesFlags():
 		s.addFlags("--port", slotPort)
@@ -247,7 +232,7 @@ func (s *server) addServerFlags() {
 		s.addFlags(s.kind.AbortFlag...)
 	}
 	// Keep the server's further ports apart from those of its neighbors.
-	if s.derivesPorts() && s.hasSeparateNode() {
+	if s.derivesPorts() {
 		port := rendezvousBasePort + rendezvousPortsPerSlot*s.Slot
 		s.addFlags(s.kind.RendezvousFlag, "127.0.0.1:"+strconv.Itoa(port))
 	}
@@ -270,7 +255,7 @@ func (s *server) checkContainerAddress() error {
 	match := hostArgument.FindStringSubmatch(s.line())
 	listensOnLoopback := match != nil && input.Loopback(match[2])
 	if s.bridged() && listensOnLoopback {
-		return s.refuseOrWarn(
+		return s.commandAt.errorf(
 			"a server on the container's own loopback cannot be reached: use 0.0.0.0 there, or --network host")
 	}
 	return nil
@@ -330,15 +315,12 @@ func (s *server) checkTarget() error {
 }
 
 // isPlainURL reports whether the parsed target is an HTTP URL with only the parts that this server
-// may have. Only the server in the host's own node may have a user or a query. A remote server, and
-// one of the operator's own, may have no path.
+// may have. A remote server, and one of the operator's own, may have no path.
 func (s *server) isPlainURL(target *url.URL) bool {
 	isHTTP := target.Scheme == "http" || target.Scheme == "https"
 	hasUserOrQuery := target.User != nil || strings.ContainsAny(s.Target, "?#")
 	switch {
-	case !isHTTP || target.Hostname() == "":
-		return false
-	case s.hasSeparateNode() && hasUserOrQuery:
+	case !isHTTP || target.Hostname() == "" || hasUserOrQuery:
 		return false
 	case (s.Remote || s.isOwn()) && target.Path != "":
 		return false

@@ -20,11 +20,6 @@ const (
 // checkCertificateUse sets wantsCertificate. It precedes fillPlaceholders.
 func (s *server) checkCertificateUse() error {
 	s.wantsCertificate = strings.Contains(s.line(), certsPlaceholder) || s.Preset == presetStateful
-	// That node's ca.pem says whom the host trusts, which is not what a client needs.
-	if s.wantsCertificate && s.runsInHostNode() {
-		return s.commandAt.errorf("%s is not available to the model %s: give the model another name",
-			certsPlaceholder, s.Group)
-	}
 	if s.wantsCertificate && strings.EqualFold(s.Group, pki.CAName) {
 		return s.commandAt.errorf("the model's certificate would replace %s: give the model another name", caFile)
 	}
@@ -76,9 +71,7 @@ func (p *Plan) IsServerCertificate(name string) bool {
 // serverCertificates returns where the host's servers have their certificates, if they use any.
 func (r hostRecord) serverCertificates() (names []string) {
 	for name, s := range r.Servers {
-		if s.hasSeparateNode() {
-			names = append(names, path.Join(r.ID, name, s.Group+".pem"))
-		}
+		names = append(names, path.Join(r.ID, name, s.Group+".pem"))
 	}
 	return names
 }

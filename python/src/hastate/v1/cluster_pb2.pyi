@@ -182,16 +182,18 @@ class StatusResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., raft_state: _Optional[str] = ..., leader_id: _Optional[str] = ..., leader_address: _Optional[str] = ..., last_log_index: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., leader_contact_ms: _Optional[int] = ..., state_hash: _Optional[str] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[_group_pb2.Group, _Mapping]]] = ..., instances: _Optional[_Iterable[_Union[_group_pb2.Instance, _Mapping]]] = ..., primaries: _Optional[_Iterable[_Union[_group_pb2.Primary, _Mapping]]] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., profile: _Optional[str] = ..., problems: _Optional[_Iterable[str]] = ..., hash_index: _Optional[int] = ..., leader_known: _Optional[bool] = ..., drains: _Optional[_Iterable[_Union[_group_pb2.Drain, _Mapping]]] = ..., quorum: _Optional[_Union[Quorum, _Mapping]] = ..., standbys: _Optional[_Iterable[_Union[Standbys, _Mapping]]] = ..., feature_levels: _Optional[_Union[FeatureLevels, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ..., replicas: _Optional[_Iterable[_Union[ReplicaLag, _Mapping]]] = ..., gates: _Optional[_Iterable[_Union[GateStatus, _Mapping]]] = ..., failing_primaries: _Optional[_Mapping[str, str]] = ..., resume_support: _Optional[_Iterable[_Union[ResumeSupport, _Mapping]]] = ..., app_gates: _Optional[_Iterable[_Union[AppGateStatus, _Mapping]]] = ..., fleet: _Optional[_Union[FleetRevision, _Mapping]] = ..., uptimes: _Optional[_Iterable[_Union[_group_pb2.ServerUptime, _Mapping]]] = ..., problem_since_unix_ms: _Optional[_Mapping[str, int]] = ..., problem_details: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ..., client_certificates: _Optional[_Iterable[_Union[ClientCertificate, _Mapping]]] = ..., drained_hosts: _Optional[_Iterable[_Union[DrainedHost, _Mapping]]] = ..., endpoints: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class DrainedHost(_message.Message):
-    __slots__ = ("host", "node_ids", "by", "since_unix_ms")
+    __slots__ = ("host", "node_ids", "by", "since_unix_ms", "reason")
     HOST_FIELD_NUMBER: _ClassVar[int]
     NODE_IDS_FIELD_NUMBER: _ClassVar[int]
     BY_FIELD_NUMBER: _ClassVar[int]
     SINCE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
     host: str
     node_ids: _containers.RepeatedScalarFieldContainer[str]
     by: str
     since_unix_ms: int
-    def __init__(self, host: _Optional[str] = ..., node_ids: _Optional[_Iterable[str]] = ..., by: _Optional[str] = ..., since_unix_ms: _Optional[int] = ...) -> None: ...
+    reason: str
+    def __init__(self, host: _Optional[str] = ..., node_ids: _Optional[_Iterable[str]] = ..., by: _Optional[str] = ..., since_unix_ms: _Optional[int] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class Problem(_message.Message):
     __slots__ = ("code", "host", "node_id", "group", "key", "item", "evidence", "advice", "since_unix_ms", "reported_by", "text", "related")
