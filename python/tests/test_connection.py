@@ -8,6 +8,7 @@ import os
 import signal
 import socket
 import threading
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 
 import grpc
@@ -88,9 +89,18 @@ def open_sockets():
 
 def test_connections_end_with_their_loop_or_their_client(cluster):
     before, client = open_sockets(), cluster.client(hastate.AsyncClient)
+    loops = weakref.WeakSet()
+
+    async def put():
+        loops.add(asyncio.get_running_loop())
+        await client.sessions("loops").put("a", b"")
+
     for _ in range(3):
-        assert asyncio.run(client.sessions("loops").put("a", b""))
-    wait_for(lambda: open_sockets() <= before)
+        with contextlib.closing(asyncio.new_event_loop()) as loop:  # without a shutdown
+            loop.run_until_complete(put())
+        asyncio.run(put())
+    del loop
+    wait_for(lambda: gc.collect() >= 0 and not loops and open_sockets() <= before)
 
     async def forget_clients():
         before = open_sockets()

@@ -133,13 +133,22 @@ def test_watch_resyncs_after_compaction_and_after_a_cut_listing(proxy):
         yield notice(request, event=session_pb2.SessionEvent(revision=9, session=session_pb2.Session(id=name)))
         yield notice(request, revision=complete_up_to)
 
+    def greet(requests):
+        next(requests)
+        yield b""
+
     def compacted(requests, _):
+        yield from greet(requests)
         detail = rpc_status_pb2.RpcStatus().details.add()
         detail.Pack(errors_pb2.Compacted())
         yield notice(next(requests), code=grpc.StatusCode.OUT_OF_RANGE.value[0], details=[detail.SerializeToString()])
         yield from listing(next(requests), "a", 8)  # which is older than what was listed
 
-    proxy.scripts["SharedWatch"] = [compacted, lambda requests, _: listing(next(requests), "b", 9)]
+    def whole(requests, _):
+        yield from greet(requests)
+        yield from listing(next(requests), "b", 9)
+
+    proxy.scripts["SharedWatch"] = [compacted, whole]
     with contextlib.closing(proxy.client.sessions().watch(after=3)) as watch:
         changes = [next(watch) for _ in range(5)]
     seen = [(change.resync, change.session and change.session.id, change.revision) for change in changes]

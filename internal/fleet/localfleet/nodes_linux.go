@@ -25,7 +25,8 @@ type node struct {
 	Advertise string `yaml:"advertise"`
 	HTTP      string `yaml:"http_listen"`
 	Replica   bool   `yaml:"replica"`
-	Instances []struct{ Group, Target, Address string }
+	Instances []struct{ Kind, Group, Target, Address string }
+	Child     struct{ Command []string }
 	config    string
 }
 

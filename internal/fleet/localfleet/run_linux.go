@@ -64,6 +64,9 @@ func Run(ctx context.Context, plan *provision.Plan, o Options) error {
 	if err = cmp.Or(err, os.MkdirAll(plan.Path(logDir), 0o700)); err != nil {
 		return err
 	}
+	if err := checkServicePorts(nodes); err != nil {
+		return err
+	}
 	data := store(plan.Path(provision.LocalDataDir))
 	if o.Fresh {
 		if err := os.RemoveAll(data.path()); err != nil {
@@ -167,8 +170,9 @@ func (f *fleet) supervise(ctx context.Context, name string, args []string, start
 			f.printf("The model server of %s has exited: %s", name, reason)
 		}
 	}))
-	// As on a real host, a server gets its own secrets from its node.env.
-	spec := proc.Spec{Name: name, Path: f.Hanode, Args: args, Unset: f.plan.SecretVariables(), Output: output}
+	// As on a real host, a server gets its own secrets from its node.env, and is not the operator.
+	unset := append(f.plan.SecretVariables(), "HACTL_CONFIG", "HACTL_ENDPOINTS")
+	spec := proc.Spec{Name: name, Path: f.Hanode, Args: args, Unset: unset, Output: output}
 	for ctx.Err() == nil {
 		p, err := proc.Start(spec)
 		if err != nil {

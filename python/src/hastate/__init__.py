@@ -4,7 +4,7 @@
 from ._agent_session import AgentSession
 from ._asgi import PrimaryMiddleware
 from ._batch import Batch, Result
-from ._client import AsyncClient, AsyncSessions, Client, ServerSessions, Sessions
+from ._client import AsyncClient, AsyncSessions, Client, Sessions
 from ._conversation import AsyncConversation, Conversation
 from ._errors import (
     Closed,
@@ -56,7 +56,6 @@ __all__ = [
     "Primary",
     "PrimaryMiddleware",
     "Result",
-    "ServerSessions",
     "Session",
     "Sessions",
     "Unavailable",

@@ -13,7 +13,7 @@ from ._errors import NoPrimary, Unavailable
 from ._pool import Pool
 from ._primary_watch import watch_primary
 from ._sessions import SessionOperations
-from ._steps import Steps, Stream, async_iterable, awaitable, blocking, either, iterable
+from ._steps import Steps, Stream, async_iterable, async_paged, awaitable, blocking, iterable, only_in_asyncio, paged
 from ._target import TLS, own_node, resolve
 from ._types import Primary, to_primary
 from ._writer import Writer
@@ -34,7 +34,7 @@ class Sessions(SessionOperations):
     delete_prefix = blocking(SessionOperations._delete_prefix)
     commit = blocking(SessionOperations._commit)
     count = blocking(SessionOperations._count)
-    list = iterable(SessionOperations._list)
+    list = paged(iterable(SessionOperations._list))
     watch = iterable(SessionOperations._watch)
 
 
@@ -49,23 +49,31 @@ class AsyncSessions(SessionOperations):
     delete_prefix = awaitable(SessionOperations._delete_prefix)
     commit = awaitable(SessionOperations._commit)
     count = awaitable(SessionOperations._count)
-    list = async_iterable(SessionOperations._list)
+    list = async_paged(async_iterable(SessionOperations._list))
     watch = async_iterable(SessionOperations._watch)
 
 
-class ServerSessions(SessionOperations):
-    """The sessions of an Instance that was given no client. They are AsyncSessions in asyncio code, else Sessions."""
+class ServerSessions(AsyncSessions):
+    """The sessions of an Instance that was given no client. Its program has not chosen asyncio, and may not use it."""
 
-    get = either(Sessions.get, AsyncSessions.get)
-    put = either(Sessions.put, AsyncSessions.put)
-    append = either(Sessions.append, AsyncSessions.append)
-    touch = either(Sessions.touch, AsyncSessions.touch)
-    delete = either(Sessions.delete, AsyncSessions.delete)
-    delete_prefix = either(Sessions.delete_prefix, AsyncSessions.delete_prefix)
-    commit = either(Sessions.commit, AsyncSessions.commit)
-    count = either(Sessions.count, AsyncSessions.count)
-    list = either(Sessions.list, AsyncSessions.list)
-    watch = either(Sessions.watch, AsyncSessions.watch)
+    get = only_in_asyncio(AsyncSessions.get)
+    put = only_in_asyncio(AsyncSessions.put)
+    append = only_in_asyncio(AsyncSessions.append)
+    touch = only_in_asyncio(AsyncSessions.touch)
+    delete = only_in_asyncio(AsyncSessions.delete)
+    delete_prefix = only_in_asyncio(AsyncSessions.delete_prefix)
+    commit = only_in_asyncio(AsyncSessions.commit)
+    count = only_in_asyncio(AsyncSessions.count)
+    list = only_in_asyncio(AsyncSessions.list)
+    watch = only_in_asyncio(AsyncSessions.watch)
+
+
+def as_blocking(sessions: SessionOperations) -> Sessions:
+    """Returns the same sessions, with the same fence, for code that does not use asyncio."""
+    twin = Sessions(sessions._pool, sessions._writer, sessions._timeout, sessions.group, sessions.epoch)
+    twin._on_fenced = sessions._on_fenced
+    twin._current_lease = sessions._current_lease
+    return twin
 
 
 _writers: weakref.WeakSet[Writer] = weakref.WeakSet()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The client's side of gRPC on one HTTP/2 connection. docs/adr says why this is not grpcio."""
+"""The client's side of gRPC on one HTTP/2 connection. ADR 37 says why this is not grpcio."""
 
 from __future__ import annotations
 
@@ -208,7 +208,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         self.heard_at = time.monotonic()
-        self._receive(bytes(self._buffer[:nbytes]))
+        self._receive(self._buffer[:nbytes])
 
     def _flush(self) -> None:
         if not (self._output and self._established and self._transport) or self.failure:
@@ -224,7 +224,7 @@ class Connection(asyncio.BufferedProtocol):
             data = self._encrypted_out.read()
         self._transport.write(data)
 
-    def _receive(self, data: bytes) -> None:
+    def _receive(self, data: bytes | memoryview) -> None:
         try:
             self._parse(self._decrypt(self._session, data) if self._session else data)
         except ssl.SSLError as error:
@@ -233,7 +233,7 @@ class Connection(asyncio.BufferedProtocol):
             self.close(f"the response is not hastate's gRPC: {error}")
         self._flush()
 
-    def _decrypt(self, session: ssl.SSLObject, data: bytes) -> bytes:
+    def _decrypt(self, session: ssl.SSLObject, data: bytes | memoryview) -> bytes:
         self._encrypted_in.write(data)
         parts = []
         try:
@@ -250,8 +250,8 @@ class Connection(asyncio.BufferedProtocol):
 
     # Frames
 
-    def _parse(self, data: bytes) -> None:
-        data, at = self._input + data, 0
+    def _parse(self, received: bytes | memoryview) -> None:
+        data, at = memoryview(self._input + received if self._input else received), 0
         while len(data) - at >= _FRAME.size and not self.failure:
             head, flags, stream = _FRAME.unpack_from(data, at)
             size, kind = head >> 8, head & 255
@@ -266,12 +266,12 @@ class Connection(asyncio.BufferedProtocol):
             if kind == DATA:
                 self._on_data(stream, payload, size)
             elif kind in (HEADERS, CONTINUATION):
-                self._on_headers(kind, flags, stream, payload)
+                self._on_headers(kind, flags, stream, bytes(payload))
             else:
-                self._on_control(kind, flags, stream, payload)
-        self._input = data[at:]
+                self._on_control(kind, flags, stream, bytes(payload))
+        self._input = bytes(data[at:])
 
-    def _on_data(self, stream: int, payload: bytes, size: int) -> None:
+    def _on_data(self, stream: int, payload: memoryview, size: int) -> None:
         self._unacknowledged += size
         if self._unacknowledged > WINDOW // 2:
             self._open_window(0, self._unacknowledged)

@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Any, Generic, Protocol, TypeVar, overload
 
 from ._arguments import Duration, seconds
-from ._client import DEFAULT_GROUP, ServerClient, ServerSessions
+from ._client import DEFAULT_GROUP, AsyncSessions, ServerClient, Sessions, as_blocking
 from ._errors import Error, InvalidArgument, NotPrimary
 from ._loops import call_soon
 from ._role import Lease, Role, S, boot_time
@@ -43,7 +43,7 @@ class Instance(Generic[S]):
 
     @overload
     def __init__(
-        self: Instance[ServerSessions],
+        self: Instance[AsyncSessions],
         client: None = None,
         listen: str | None = None,
         *,
@@ -106,6 +106,8 @@ class Instance(Generic[S]):
         self.sessions: S = source.sessions(self.group)
         """The group's sessions. Any server can read them. A write needs a lease, and carries its epoch."""
         self.sessions._current_lease = self._role.leased_sessions
+        self.blocking_sessions: Sessions = as_blocking(self.sessions)
+        """The same, for code that does not use asyncio."""
 
     @property
     def model(self) -> Model | None:
@@ -122,7 +124,7 @@ class Instance(Generic[S]):
 
     def _group_for(self, named: str) -> str:
         if named and not self._knows_group:
-            self.group = self.sessions.group = named
+            self.group = self.sessions.group = self.blocking_sessions.group = named
             self._knows_group = True
         return self.group
 

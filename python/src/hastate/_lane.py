@@ -11,11 +11,13 @@ from ._connection import Connection
 from ._exchange import Pipeline
 from ._loops import BlockingLoop, Loop
 from ._nodes import Node, Nodes
+from ._signal import Signal
 
 
 class Lane:
     def __init__(self, loop: Loop, nodes: Nodes, on_shutdown: Callable[[Loop], object]) -> None:
         self.loop = loop
+        self.closed = Signal()
         self.watches: dict[object, Any] = {}  # the streams that its watches share
         self._nodes = nodes
         self._connections: dict[Node, Connection] = {}
@@ -50,6 +52,7 @@ class Lane:
             self.disconnect(node, "it is no longer a voter")
 
     def close(self) -> None:
+        self.closed.set()
         for node in list(self._connections):
             self.disconnect(node, "the client is closed")
 

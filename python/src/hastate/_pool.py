@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import time
 from collections.abc import Callable
@@ -71,6 +72,9 @@ class Pool:
         loop = current_loop()
         lane = self._lanes.get(loop)
         if not lane:
+            for other in list(self._lanes):
+                if isinstance(other, asyncio.AbstractEventLoop) and other.is_closed():  # without a shutdown
+                    self._close_lane(other)
             lane = self._lanes[loop] = Lane(loop, self.nodes, self._close_lane)
             if self._discovers:
                 Task(loop, self._discover(lane))
@@ -115,6 +119,13 @@ class Pool:
     ) -> Steps[session_pb2.PipelineResult]:
         """Is `call` for a request with one write or get."""
         return self._retry(lambda lane, node, _: lane.pipeline(node).submit(request), deadline, doubt, needs_leader)
+
+    def cluster(self, deadline: float) -> Steps[str]:
+        """Returns the cluster's ID, and asks for it if no node has responded yet."""
+        if not self.nodes.cluster:
+            request = cluster_pb2.StatusRequest(only_leader=True)
+            yield from self.call("ClusterService/Status", request, cluster_pb2.StatusResponse, deadline)
+        return self.nodes.cluster
 
     def _unary(self, method: str, request: Message, response: type[Message]) -> Begin:
         return lambda lane, node, timeout: unary(
@@ -218,9 +229,10 @@ class Pool:
         backoff, patience = Backoff(), self._attempt_timeout
         failures: dict[Node, Unavailable] = {}
         granted = False
-        while True:
+        lane = self.lane()
+        while not (lane.closed.is_set or self.closed.is_set):
             node, heard = self.nodes.order[0], False
-            feed = Feed(self.lane().connection(node), method, response, self.nodes.cluster, self.nodes.check_cluster)
+            feed = Feed(lane.connection(node), method, response, self.nodes.cluster, self.nodes.check_cluster)
             try:
                 start(feed.call)
                 while True:
@@ -239,6 +251,8 @@ class Pool:
                     backoff, patience = Backoff(), self._attempt_timeout
                     yield from handle(message)
             except Unavailable as error:
+                if lane.closed.is_set:
+                    break
                 failures[node] = error
                 self._blame(node, error)
                 log.warning("watch failed, resuming at another node: %s", error)
@@ -246,7 +260,8 @@ class Pool:
                 feed.call.cancel()
             if not granted:
                 self._check_refusals(failures)
-            yield Wait(self.closed, backoff.next())
+            yield Wait(lane.closed, backoff.next())
+        raise Closed("the client or its event loop is closed")
 
     def _probe(self, node: Node, timeout: float) -> Steps[str]:
         """Returns the leader's address."""
@@ -262,7 +277,7 @@ class Pool:
 
     def _discover(self, lane: Lane) -> Steps[None]:
         """Keeps the voters among the nodes, and the leader first if it responds: that saves each call a step."""
-        while self._lanes.get(lane.loop) is lane:
+        while not (lane.closed.is_set or self.closed.is_set):
             node = self.nodes.order[0]
             try:
                 leader = yield from self._probe(node, SILENCE * self._attempt_timeout)
@@ -273,8 +288,9 @@ class Pool:
                     self.nodes.put_first(node)
             except Error as error:
                 log.debug("cannot ask for the cluster's members: %s", error)
-                self.nodes.put_last(node)
-            yield Wait(self.closed, DISCOVERY_INTERVAL)
+                if not lane.closed.is_set:
+                    self.nodes.put_last(node)
+            yield Wait(lane.closed, DISCOVERY_INTERVAL)
 
     def _blame(self, node: Node, error: Error) -> None:
         if self.closed.is_set:

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Generic, TypeVar
 
+from ._client import Sessions, as_blocking
 from ._errors import Error, Fenced, InvalidArgument, NotPrimary
 from ._sessions import LEASED, SessionOperations
 from ._signal import Signal
@@ -47,6 +48,11 @@ class Lease(Generic[S]):
         self._cause = "the lease has expired"
         self._ended = Signal()
         self._background: threading.Thread | None = None  # runs while_primary
+
+    @property
+    def blocking_sessions(self) -> Sessions:
+        """`sessions`, for code that does not use asyncio."""
+        return as_blocking(self.sessions)
 
     @property
     def ended(self) -> bool:

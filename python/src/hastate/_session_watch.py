@@ -53,6 +53,20 @@ def watch_sessions(pool: Pool, request: pb.WatchSessionsRequest, after: int) -> 
 class _Watch:
     """The position of one watch across streams, and what its reader has not taken."""
 
+    __slots__ = (
+        "_listed_to",
+        "_reader_has_state",
+        "_request",
+        "_resync",
+        "after",
+        "changes",
+        "consumed",
+        "error",
+        "id",
+        "news",
+        "told",
+    )
+
     def __init__(self, request: pb.WatchSessionsRequest, after: int) -> None:
         self.id = 0  # on the current stream
         self.after = after  # all changes up to this revision have arrived
@@ -77,17 +91,16 @@ class _Watch:
         begin.watch.after_revision = self.after
         return begin
 
-    def receive(self, notice: pb.SharedWatchNotice) -> None:
+    def receive(self, revision: int, event: pb.SessionEvent | None, cost: int) -> None:
         if self._resync:
             self._resync = self._reader_has_state = False
             self._queue(Change(resync=True))
         was_listing = not self.after
-        if notice.revision >= self._listed_to:
-            self.after = max(self.after, notice.revision)
+        if revision > self.after and revision >= self._listed_to:
+            self.after = revision
 
-        if notice.HasField("event"):
-            event = notice.event
-            if not notice.revision:
+        if event:
+            if not revision:
                 self._listed_to = max(self._listed_to, event.revision)
             self._reader_has_state = True
             session = event.session
@@ -102,7 +115,7 @@ class _Watch:
                 appended=event.appended,
                 trim_before=event.trim_before,
             )
-            self._queue(change, notice.bytes)
+            self._queue(change, cost)
         elif was_listing and self.after:
             self._queue(Change(revision=self.after))
 
@@ -124,7 +137,8 @@ class _SharedStream:
         self._ids = itertools.count(1)
         self._watches: set[_Watch] = set()
         self._by_id: dict[int, _Watch] = {}
-        self._call: Call | None = None
+        self._call: Call | None = None  # once its node has responded
+        self._offered: Call | None = None  # until then
         self._unsent: list[pb.SharedWatchRequest] = []
         self._task = Task(lane.loop, self._run())
         lane.watches[_SharedStream] = self
@@ -152,7 +166,7 @@ class _SharedStream:
             del self._lane.watches[_SharedStream]
 
     def _begin(self, watch: _Watch) -> None:
-        if self._call:  # otherwise _start does it
+        if self._call:  # otherwise its first response does it
             begin = watch.begin(next(self._ids))
             self._by_id[watch.id] = watch
             self._send(pb.SharedWatchRequest(begin=[begin]))
@@ -186,23 +200,31 @@ class _SharedStream:
                 watch.fail(copy.copy(error))
 
     def _start(self, call: Call) -> None:
-        self._call = call
+        """Begins no watch yet: with thousands, each attempt at a node that is down would take long."""
+        self._call, self._offered = None, call
         self._by_id = {}
         self._unsent = []
-        for watch in self._watches:
-            if not watch.error:
-                self._begin(watch)
+        call.send(b"")
 
     def _handle(self, response: pb.SharedWatchResponse) -> Stream[Wait]:
+        if not self._call:
+            self._call = self._offered
+            for watch in self._watches:
+                if not watch.error:
+                    self._begin(watch)
         for notice in response.notices:
             watches = list(self._known(notice.ids))
             if notice.code:
                 self._end(watches, notice)
                 continue
+            event = notice.event if notice.HasField("event") else None
+            revision, cost = notice.revision, notice.bytes
             for watch in watches:
-                watch.receive(notice)
-            if not notice.HasField("event"):
-                for watch in heapq.nsmallest(MAX_PROGRESS, watches, key=lambda watch: watch.told):
+                watch.receive(revision, event, cost)
+            if not event:
+                if len(watches) > MAX_PROGRESS:
+                    watches = heapq.nsmallest(MAX_PROGRESS, watches, key=lambda watch: watch.told)
+                for watch in watches:
                     watch.news.set()
         yield from ()
 

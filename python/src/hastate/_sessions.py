@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextvars import ContextVar
 
 from ._arguments import ID, Duration, deadline_in, required, to_id
@@ -33,15 +33,18 @@ class SessionOperations:
         self._on_fenced: Callable[[Fenced], None] = lambda _: None
         self._current_lease: Callable[[], SessionOperations] | None = None  # set for Instance.sessions
 
-    def _fence(self) -> SessionOperations:
+    def _fence(self, deadline: float) -> Steps[SessionOperations]:
         """Returns the sessions whose epoch a write carries. In a server's work, those are its lease's."""
         leased = LEASED.get()
-        if leased and not self.epoch and leased._pool is self._pool and leased.group == self.group:
+        if not leased or self.epoch or leased.group != self.group:
+            return self._current_lease() if self._current_lease else self
+        if leased._pool is self._pool:
             return leased
-        return self._current_lease() if self._current_lease else self
+        same_cluster = (yield from self._pool.cluster(deadline)) == (yield from leased._pool.cluster(deadline))
+        return leased if same_cluster else self
 
     def _apply(self, ops: Sequence[pb.SessionOp], deadline: float) -> Steps[Sequence[pb.SessionOpResult]]:
-        fence = self._fence()
+        fence = yield from self._fence(deadline)
         request = pb.PipelineRequest()
         for op in request.items.add(ops=ops).ops:
             target = op.put.session if op.HasField("put") else op.ListFields()[0][1]
@@ -125,7 +128,7 @@ class SessionOperations:
         It is not atomic: after an error some may be gone, and it can be repeated. The timeout applies to each part,
         and the number lacks a part whose response was lost.
         """
-        fence = self._fence()
+        fence = yield from self._fence(deadline_in(timeout, self._timeout))
         request = pb.DeletePrefixRequest(group=self.group, prefix=prefix, epoch=fence.epoch, paged=True)
         deleted = 0
         while True:
@@ -180,7 +183,7 @@ class SessionOperations:
         keys_only: bool = False,
         local: bool = False,
         timeout: Duration | None = None,
-    ) -> Stream[Session]:
+    ) -> Stream[Iterable[Session]]:
         """Yields the sessions whose IDs start with `prefix` and that have all `labels`, in order of ID.
 
         The timeout applies to each page.
@@ -198,7 +201,7 @@ class SessionOperations:
         while True:
             deadline = deadline_in(timeout, self._timeout)
             page = yield from self._pool.call(method, request, pb.FindResponse, deadline, needs_leader=not local)
-            yield from map(to_session, page.sessions)
+            yield map(to_session, page.sessions)
             if not page.next_page_token:
                 return
             request.page_token = page.next_page_token
@@ -233,4 +236,4 @@ class SessionOperations:
         `keys_only` leaves out the values. With `appends`, a change that is `appended` has only the new bytes.
         """
         request = pb.WatchSessionsRequest(group=self.group, prefix=prefix, keys_only=keys_only, appends=appends)
-        yield from watch_sessions(self._pool, request, after)
+        return watch_sessions(self._pool, request, after)

@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import collections
+import contextlib
 import functools
 import random
 import threading
 import time
-from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterable
 from typing import Any, ParamSpec, TypeVar
 
 from ._loops import Loop, Timer, blocking_loop, call_soon
@@ -33,29 +34,35 @@ class Wait:
         self.signal = signal
         self.timeout = timeout
 
-    async def suspend(self) -> None:
-        loop, thread = asyncio.get_running_loop(), threading.get_ident()
-        woken = loop.create_future()
 
-        def wake() -> None:
-            if threading.get_ident() != thread or loop.is_closed():
-                call_soon(loop, functools.partial(_finish, woken))
-            else:
-                _finish(woken)
+class _Wakeup:
+    """Suspends a task for a Wait. Each idle watch has one, so it keeps few objects for the garbage collector."""
 
-        timer = None if self.timeout is None else loop.call_later(self.timeout, wake)
-        self.signal.add(wake)
-        try:
-            await woken
-        finally:
-            self.signal.remove(wake)
-            if timer:
-                timer.cancel()
+    __slots__ = ("_signal", "_thread", "_timer", "future")
 
+    def __init__(self, wait: Wait) -> None:
+        loop = asyncio.get_running_loop()
+        self.future = loop.create_future()
+        self._thread = threading.get_ident()
+        self._signal = wait.signal
+        self._timer = None if wait.timeout is None else loop.call_later(wait.timeout, self)
+        wait.signal.add(self)
 
-def _finish(future: asyncio.Future[None]) -> None:
-    if not future.done():
-        future.set_result(None)
+    def __call__(self) -> None:
+        loop = self.future.get_loop()
+        if threading.get_ident() != self._thread or loop.is_closed():
+            call_soon(loop, self._finish)
+        else:
+            self._finish()
+
+    def _finish(self) -> None:
+        if not self.future.done():
+            self.future.set_result(None)
+
+    def close(self) -> None:
+        self._signal.remove(self)
+        if self._timer:
+            self._timer.cancel()
 
 
 Steps = Generator[Wait, None, T]
@@ -180,7 +187,11 @@ def awaitable(operation: Callable[P, Steps[T]]) -> Callable[P, Coroutine[Any, An
         steps = operation(*args, **kwargs)
         try:
             while True:
-                await next(steps).suspend()
+                wakeup = _Wakeup(next(steps))
+                try:
+                    await wakeup.future
+                finally:
+                    wakeup.close()
         except StopIteration as stop:
             result: T = stop.value
             return result
@@ -212,27 +223,51 @@ def async_iterable(operation: Callable[P, Stream[T]]) -> Callable[P, AsyncGenera
         steps = operation(*args, **kwargs)
         try:
             for step in steps:
-                if isinstance(step, Wait):
-                    await step.suspend()
-                else:
+                if not isinstance(step, Wait):
                     yield step
+                    continue
+                wakeup = _Wakeup(step)
+                try:
+                    await wakeup.future
+                finally:
+                    wakeup.close()
         finally:
             steps.close()
 
     return method
 
 
-def either(plain: Callable[P, Any], asynchronous: Callable[..., Any]) -> Callable[P, Any]:
-    """Returns a method that is the asynchronous one where an event loop runs, and the plain one elsewhere."""
+def paged(pages: Callable[P, Generator[Iterable[T], None, None]]) -> Callable[P, Generator[T, None, None]]:
+    """Yields the items of each page, which spares them the way through the loop."""
 
-    @functools.wraps(plain)
-    def method(*args: P.args, **kwargs: P.kwargs) -> Any:
+    @functools.wraps(pages)
+    def method(*args: P.args, **kwargs: P.kwargs) -> Generator[T, None, None]:
+        for page in pages(*args, **kwargs):
+            yield from page
+
+    return method
+
+
+def async_paged(pages: Callable[P, AsyncGenerator[Iterable[T], None]]) -> Callable[P, AsyncGenerator[T, None]]:
+    @functools.wraps(pages)
+    async def method(*args: P.args, **kwargs: P.kwargs) -> AsyncGenerator[T, None]:
+        async with contextlib.aclosing(pages(*args, **kwargs)) as stream:
+            async for page in stream:
+                for item in page:
+                    yield item
+
+    return method
+
+
+def only_in_asyncio(method: Callable[P, T]) -> Callable[P, T]:
+    """Refuses a call that no event loop could await, and whose write would be lost."""
+
+    @functools.wraps(method)
+    def checked(*args: P.args, **kwargs: P.kwargs) -> T:
         try:
             asyncio.get_running_loop()
         except RuntimeError:
-            chosen: Callable[..., Any] = plain
-        else:
-            chosen = asynchronous
-        return chosen(*args, **kwargs)
+            raise TypeError("these sessions must be awaited: outside of async def, use blocking_sessions") from None
+        return method(*args, **kwargs)
 
-    return method
+    return checked

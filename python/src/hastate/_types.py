@@ -107,18 +107,23 @@ def to_primary(group: str, primary: group_pb2.Primary, gates: Iterable[str] = ()
     return Primary(group, primary.node_id, primary.address, primary.epoch, serving, model, tuple(gates))
 
 
-def to_session(session: session_pb2.Session) -> Session:
-    return Session(
-        id=session.id,
-        value=session.value,
-        base_offset=session.base_offset,
-        revision=session.revision,
-        create_revision=session.create_revision,
-        epoch=session.epoch,
-        ttl=session.ttl_ms / 1000 or None,
-        owner=session.owner,
-        labels=dict(session.labels),
-        pointers=dict(session.pointers),
-        model_digest=session.model_digest,
-        adapter=session.adapter,
-    )
+def to_session(message: session_pb2.Session) -> Session:
+    """Bypasses the constructor of a frozen class, which would take half of the time of a list."""
+    labels, pointers = message.labels, message.pointers
+    session = object.__new__(Session)
+    fields = {
+        "id": message.id,
+        "value": message.value,
+        "base_offset": message.base_offset,
+        "revision": message.revision,
+        "create_revision": message.create_revision,
+        "epoch": message.epoch,
+        "ttl": message.ttl_ms / 1000 or None,
+        "owner": message.owner,
+        "labels": dict(labels) if labels else {},
+        "pointers": dict(pointers) if pointers else {},
+        "model_digest": message.model_digest,
+        "adapter": message.adapter,
+    }
+    object.__setattr__(session, "__dict__", fields)
+    return session

@@ -16,7 +16,7 @@ await() {
 for i in 3 2 1; do
   hanode run --node-id n$i --data-dir data$i --bootstrap-expect 3 --join $HACTL_ENDPOINTS \
     --listen 127.0.0.1:700$i --http-listen 127.0.0.1:710$i --instance-kind vllm --instance-target http://127.0.0.1:800$i \
-    -- "$ENGINE" -http 127.0.0.1:800$i -control 127.0.0.1:809$i >n$i.log 2>&1 &
+    --instance-address 127.0.0.1:800$i -- "$ENGINE" -http 127.0.0.1:800$i -control 127.0.0.1:809$i >n$i.log 2>&1 &
 done
 first=$!
 on_first() { curl -sf 127.0.0.1:7101/primary || { hactl switchover --to n1; false; }; }
