@@ -23,7 +23,7 @@ var labeledAppend = &pb.AppendRequest{Id: "labeled", Data: []byte("x"), Labels: 
 
 // sessionsAt returns a group's sessions through a client that knows only some nodes.
 func (u *upgrade) sessionsAt(endpoints ...string) *client.Sessions {
-	c, err := client.Dial(client.Options{Endpoints: endpoints})
+	c, err := client.Dial(client.Options{Endpoints: endpoints, NoDiscovery: true})
 	if err != nil {
 		u.t.Fatal(err)
 	}

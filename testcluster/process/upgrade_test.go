@@ -241,7 +241,7 @@ func (u *upgrade) checkWrites() {
 		appends++
 	}
 	for _, h := range u.hosts {
-		c, err := client.Dial(client.Options{Endpoints: []string{h.grpc}})
+		c, err := client.Dial(client.Options{Endpoints: []string{h.grpc}, NoDiscovery: true})
 		if err != nil {
 			u.t.Fatal(err)
 		}

@@ -62,7 +62,7 @@ func checkVersionChange(n *node.Node, o config.Options, next string) error {
 		return nil
 	}
 	return fmt.Errorf("this is the last server with %[2]s, which group %[1]s requires, so the model would stop "+
-		"serving: first run 'hactl group set %[1]s --model %[3]s', or change versions with 'hactl apply'",
+		"serving: first run 'hactl group set %[1]s --model %[3]s --force', or change versions with 'hactl apply'",
 		group.GetName(), versionOf(required), next)
 }
 
@@ -127,6 +127,6 @@ func versionWarning(group *pb.Group, last *pb.Rollout, declared string, command 
 		return ""
 	}
 	return fmt.Sprintf("group %[1]s requires %[2]s, but this server has %[3]s, and the model stops serving when no "+
-		"server has %[2]s: run 'hactl group set %[1]s --model %[3]s', or change versions with 'hactl apply'",
+		"server has %[2]s: run 'hactl group set %[1]s --model %[3]s --force', or change versions with 'hactl apply'",
 		group.GetName(), required, declared)
 }

@@ -131,6 +131,7 @@ type cluster interface {
 func (o *Options) connect(endpoints []string, options []grpc.DialOption) (cluster, error) {
 	c, err := client.Dial(client.Options{
 		Endpoints: endpoints, DialOptions: options, AllowPlaintext: true, AttemptTimeout: attemptTimeout, Name: "chaos",
+		NoDiscovery: true, // a scenario decides which nodes a client reaches
 	})
 	if err != nil {
 		return nil, err
