@@ -685,7 +685,7 @@ groups:
 			Key:  "instances[].version",
 			Flag: "instance-version",
 			Help: "Registered model that the server is started with, as `NAME:VERSION`, if it does not " +
-				"report its digest. Not for grpc.",
+				"report its digest.",
 			Details: "Only ollama, triton and grpc report their model. The others need this to be eligible " +
 				"in a group with a desired model.",
 		},
