@@ -3,6 +3,7 @@
 package serverside
 
 import (
+	"slices"
 	"time"
 
 	"github.com/hastate/hastate/internal/gate/attempts"
@@ -63,6 +64,13 @@ func (l *load) leave(now time.Time, moved bool) {
 		l.moved--
 		l.postponeLift(now)
 	}
+}
+
+// forgetPeaks is called after a request has left without completing. The server may never have run it
+// beside the others.
+func (l *load) forgetPeaks(now time.Time) {
+	l.settle(now)
+	l.peaks = slices.DeleteFunc(l.peaks, func(p peak) bool { return p.running > l.running })
 }
 
 func (l *load) postponeLift(now time.Time) {

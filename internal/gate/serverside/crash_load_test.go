@@ -36,6 +36,20 @@ func TestLoad_IsLimitedAfterACrashUnderMovedRequests(t *testing.T) {
 	}
 }
 
+func TestLoad_ACanceledRequestProvesNoLoad(t *testing.T) {
+	var l load
+	now := time.Now()
+	for range 11 {
+		l.enter(now, false)
+	}
+	l.leave(now, false)
+	l.forgetPeaks(now)
+	l.settle(now.Add(time.Minute))
+	if l.survived != 10 {
+		t.Errorf("it has survived %d requests, want 10", l.survived)
+	}
+}
+
 func TestLoad_TheLimitEnds(t *testing.T) {
 	crash := time.Now()
 	back := crash.Add(time.Minute)

@@ -37,6 +37,7 @@ func (v *Visit) Ending(outcome exchange.Outcome) {
 	case failed && !clientAtFault:
 		v.Lost()
 	case outcome.Complete && status/100 == 2:
+		v.crash.completed = true
 		v.clearCrashes()
 	}
 }

@@ -62,6 +62,8 @@ type crashFacts struct {
 	startedAt time.Time
 	// running is set from then until the visit ends.
 	running bool
+	// completed is set if the request has succeeded.
+	completed bool
 	// moved is exchange.Exchange.Moved at that time.
 	moved bool
 	// soleStart is crashes.started at that time if the server had no other request, and otherwise 0.
@@ -175,7 +177,11 @@ func (v *Visit) leave() {
 	state := &v.server.crashes
 	state.mu.Lock()
 	defer state.mu.Unlock()
-	state.load.leave(time.Now(), v.crash.moved)
+	now := time.Now()
+	state.load.leave(now, v.crash.moved)
+	if !v.crash.completed {
+		state.load.forgetPeaks(now)
+	}
 }
 
 // endTurn lets the next suspect start, and reports whether it was still the visit's turn.
