@@ -147,7 +147,7 @@ func startOllamaFleet(t *testing.T) stoppableFleet {
 // startLlamaFleet starts llama-server with a model that writes until its token limit. Its engine has no
 // process of its own, so the whole server is stopped.
 func startLlamaFleet(t *testing.T) stoppableFleet {
-	const tokens = 4000
+	const tokens = 2000
 	weights := filepath.Join(t.TempDir(), "tiny.gguf")
 	if err := os.WriteFile(weights, gguf.Tiny(1), 0o600); err != nil {
 		t.Fatal(err)
@@ -158,7 +158,7 @@ func startLlamaFleet(t *testing.T) stoppableFleet {
 		upFleet:    f,
 		prompt:     "Once upon a time",
 		tokens:     tokens,
-		interval:   time.Second,
+		interval:   5 * time.Second, // this model needs about 1,700 tokens for each prompt
 		serverWord: weights,
 		engine:     func(host string) int { return serverPid(t, host, weights) },
 		whole:      func(s timedStream) bool { return s.tokens == tokens },

@@ -46,6 +46,7 @@ func newCrashingPool(t *testing.T, change ...func(*proxy.Config)) *crashingPool 
 			p.down.Store(id, true)
 			if strings.Contains(input, `"stream":true`) { // as vLLM does
 				const events = `data: {"error":{"message":"EngineDeadError","code":500}}` + "\n\ndata: [DONE]\n\n"
+				wait.Elapse(2 * time.Second) // until it notices that its engine has died
 				gatetest.Respond(w, r, "text/event-stream", events)
 				return
 			}

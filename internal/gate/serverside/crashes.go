@@ -68,8 +68,9 @@ type crashFacts struct {
 	moved bool
 	// soleStart is crashes.started at that time if the server had no other request, and otherwise 0.
 	soleStart uint64
-	// firstOutput is when it had its first output, or zero.
+	// firstOutput and lastOutput are when it had its first and its latest output, or zero.
 	firstOutput time.Time
+	lastOutput  time.Time
 	// endedInTurn is set if the visit has ended before its turn did.
 	endedInTurn bool
 }
@@ -164,8 +165,17 @@ func (v *Visit) noteSuspectOutput() {
 	}
 }
 
-func (v *Visit) hasFlowed() bool {
-	return !v.crash.firstOutput.IsZero() && time.Since(v.crash.firstOutput) >= streamTurn
+func (v *Visit) hasFlowed() bool { return v.outputTime() >= streamTurn }
+
+func (v *Visit) outputTime() time.Duration { return v.crash.lastOutput.Sub(v.crash.firstOutput) }
+
+// hasJustBegun is attempts.Crash.New. A stream goes by its output, because a server may need seconds
+// to report that its engine has died.
+func (v *Visit) hasJustBegun(now time.Time) bool {
+	if v.request.Info.Streams {
+		return v.outputTime() < silentTurn
+	}
+	return now.Sub(v.crash.startedAt) < silentTurn
 }
 
 // leave takes the visit out of the server's load.

@@ -196,6 +196,7 @@ func (v *Visit) noteOutput() {
 	if v.outputs == 0 {
 		v.noteAnswered()
 	}
+	v.crash.lastOutput = time.Now()
 	if v.isSuspect() {
 		v.noteSuspectOutput()
 	}
