@@ -34,9 +34,9 @@ func (p Place) Continues(s prefill.Support) bool {
 	case inJSON:
 		return !s.Calls.Tagged()
 	case afterString:
-		// SGLang sends a tagged value in one piece. In JSON, it also closes the string of an aborted
-		// call. llama.cpp would send the closing quote again.
-		return s.Calls.Tagged() && s.Server != prefill.LlamaCpp
+		// SGLang sends a tagged value in one piece. Elsewhere, the quote may be a parser's addition to
+		// an aborted call.
+		return s.Calls.Tagged() && s.Server == prefill.SGLang
 	default:
 		return false
 	}

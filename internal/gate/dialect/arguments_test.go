@@ -70,16 +70,18 @@ var xmlCalls = prefill.CallSyntax{
 // Wherever a tagged call can be continued, its start and the rest of its text give the same JSON.
 func TestTaggedRest(t *testing.T) {
 	schema := gjson.Parse(`{"properties": {"digits": {"type": "string"}, "n": {"type": ["integer", "null"]},
-		"maybe": {"anyOf": [{"type": "string"}, {"type": "null"}]}}}`)
+		"maybe": {"anyOf": [{"type": "string"}, {"type": "null"}]}, "mode": {"$ref": "#/$defs/M"}},
+		"$defs": {"M": {"enum": ["644", "755"]}}}`)
 	for _, whole := range []string{
 		`{}`,
+		`{"text": "a", "mode": "644"}`,
 		`{"text": "a \"b\"\n <c> é", "digits": "12", "n": 3, "maybe": "4", "list": [1, {"a": "b\n"}], "last": true}`,
 	} {
 		written := xmlCalls.Write(prefill.Call{Name: "f", Arguments: whole})
 		for cut := range whole {
 			var state Arguments
 			state.Add(whole[:cut])
-			if !state.Place().Continues(prefill.Support{Server: prefill.VLLM, Calls: xmlCalls}) {
+			if !state.Place().Continues(prefill.Support{Server: prefill.SGLang, Calls: xmlCalls}) {
 				continue
 			}
 			start := writeStart(xmlCalls, prefill.Call{Name: "f", Arguments: whole[:cut]}, &state)

@@ -22,7 +22,10 @@ import (
 // See docs/adr/0036-tool-calls-are-continued.md.
 
 var (
-	unverifiedCalls = &Obstacle{CauseTool, "the server is not verified to continue a tool call (see hactl preset test)"}
+	unverifiedCalls = &Obstacle{
+		CauseServer,
+		"the server is not verified to continue a tool call (see hactl preset test)",
+	}
 	callsWithFields = &Obstacle{
 		CauseTool,
 		"a tool call is not continued with stop strings, logprobs, a format, several choices or a final assistant message",

@@ -5,6 +5,8 @@ package dialect
 import (
 	"cmp"
 	"errors"
+	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/tidwall/gjson"
@@ -20,6 +22,8 @@ var (
 	// ErrCallAtLimit means that the response has reached its limit before the end of its calls.
 	ErrCallAtLimit = errors.New("the response reached its token limit in a tool call")
 )
+
+var tagPattern = regexp.MustCompile(`<[^<>]+>`)
 
 // CallConverter turns the stream that continues a response with tool calls into the events that
 // follow the client's.
@@ -39,6 +43,10 @@ type CallConverter struct {
 	tagged *taggedRest
 	// added is what the server has added to the interrupted call.
 	added strings.Builder
+	// passed is how many bytes of that have become events.
+	passed int
+	// closingTags are those with which the template ends a call.
+	closingTags []string
 
 	// arguments follows the latest call.
 	arguments Arguments
@@ -46,10 +54,12 @@ type CallConverter struct {
 	repeatsCall bool
 	// announced is the latest call, until the client's events begin it.
 	announced struct{ id, name string }
-	// afterText is set if text has followed that call.
+	// hasFurtherCall is set once that is another than the interrupted one.
+	hasFurtherCall bool
+	// afterText is set if text has followed it.
 	afterText bool
-	// finished is set once the server has ended its output.
-	finished bool
+	// reason is the finish_reason, once the server has ended its output.
+	reason string
 	// usage has the server's counts, in the format of chat.
 	usage string
 }
@@ -63,6 +73,7 @@ func (r *Request) NewCallConverter(c Continuation, p Prefix, s prefill.Support, 
 		out:         w.emitter(),
 		interrupted: p.Calls[len(p.Calls)-1],
 		raw:         c.raw,
+		closingTags: tagPattern.FindAllString(s.Calls.Close, -1),
 		repeatsCall: s.Server == prefill.LlamaCpp,
 	}
 	converter.arguments.Add(converter.interrupted.Arguments)
@@ -111,17 +122,29 @@ func (c *CallConverter) finishCall(e *Event) (string, error) {
 
 	// A parser may close the arguments when the output ends, so only raw text counts then.
 	whole := c.arguments.Whole() && (c.raw || !e.Finish)
+	pending := c.added.String()[c.passed:]
 	switch {
-	case whole && c.hasRequired():
-		return c.out.delta(arguments, piece), ErrCallWhole
+	case whole && c.hasRightKeys():
+		return c.out.delta(arguments, pending), ErrCallWhole
 	case e.Truncated:
 		return "", ErrCallAtLimit
 	case whole, c.arguments.invalid, e.Finish, e.Done:
 		return "", ErrUnusableCall
-	case piece == "":
+	case pending == "", c.mayHaveClosingTag(pending):
 		return "", nil
 	}
-	return c.out.delta(arguments, piece), nil
+	c.passed += len(pending)
+	return c.out.delta(arguments, pending), nil
+}
+
+// mayHaveClosingTag reports whether a text has one of the closing tags, or ends with the start of one.
+// The model may then have ended the call without closing its string. Such text waits until the call is
+// whole, so that another try starts before it.
+func (c *CallConverter) mayHaveClosingTag(text string) bool {
+	end := text[max(strings.LastIndexByte(text, '<'), 0):]
+	return slices.ContainsFunc(c.closingTags, func(tag string) bool {
+		return strings.Contains(text, tag) || strings.HasPrefix(tag, end)
+	})
 }
 
 // argumentsIn returns the JSON that an event adds to the interrupted call.
@@ -143,12 +166,18 @@ func (c *CallConverter) argumentsIn(e *Event) (string, error) {
 	return piece.String(), nil
 }
 
-// hasRequired reports whether the finished call has the arguments that its function requires. A
-// server's grammar would have seen to that, but it does not apply to the rest of a call.
-func (c *CallConverter) hasRequired() bool {
-	given := gjson.Parse(c.interrupted.Arguments + c.added.String()).Map()
+// hasRightKeys reports whether the finished call has the arguments that its function requires, and none
+// twice. A server's grammar would have seen to that, but it does not apply to the rest of a call.
+func (c *CallConverter) hasRightKeys() bool {
+	given := map[string]bool{}
+	for key := range gjson.Parse(c.interrupted.Arguments + c.added.String()).ForEach {
+		if given[key.Str] {
+			return false
+		}
+		given[key.Str] = true
+	}
 	for _, name := range c.request.schema(c.interrupted.Name).Get("required").Array() {
-		if !given[name.Str].Exists() {
+		if !given[name.Str] {
 			return false
 		}
 	}
@@ -161,7 +190,9 @@ func (c *CallConverter) followCall(e *Event, data string) (string, error) {
 	for _, d := range e.Deltas {
 		switch {
 		case d.Track == Reasoning:
-			return "", ErrUnusableCall
+			if strings.TrimSpace(d.Text) != "" {
+				return "", ErrUnusableCall
+			}
 		case c.request.oneCall: // the server does not know of the first call
 		case d.Track == Text:
 			// White space between calls is no text.
@@ -186,15 +217,21 @@ func (c *CallConverter) followCall(e *Event, data string) (string, error) {
 		}
 	}
 
-	c.finished = c.finished || e.Finish
-	c.noteUsage(data)
 	switch {
+	case e.Truncated && c.hasFurtherCall && !c.afterText:
+		return "", ErrCallAtLimit // a parser may have closed its arguments
 	case e.Truncated:
-		return "", ErrCallAtLimit
-	case c.arguments.invalid, c.finished && !c.arguments.Whole():
+		c.reason = "length"
+	case e.Finish:
+		c.reason = "tool_calls"
+	}
+
+	c.noteUsage(data)
+	switch finished := c.reason != ""; {
+	case c.arguments.invalid, finished && !c.arguments.Whole():
 		return "", ErrUnusableCall
-	case e.Done && c.finished:
-		events.WriteString(c.out.end("tool_calls", "", gjson.Parse(c.usage)))
+	case e.Done && finished:
+		events.WriteString(c.out.end(c.reason, "", gjson.Parse(c.usage)))
 	}
 	return events.String(), nil
 }
@@ -206,6 +243,7 @@ func (c *CallConverter) beginCall() string {
 		return ""
 	}
 	c.announced.name = ""
+	c.hasFurtherCall = true
 	c.arguments = Arguments{}
 	c.afterText = false
 	return c.out.call(call.id, call.name)
@@ -213,7 +251,7 @@ func (c *CallConverter) beginCall() string {
 
 // noteUsage records the token counts of a closing event.
 func (c *CallConverter) noteUsage(data string) {
-	if !c.finished {
+	if c.reason == "" {
 		return
 	}
 	usage := gjson.Parse(gjson.Get(data, "usage").Raw + gjson.Get(data, "response.usage").Raw)

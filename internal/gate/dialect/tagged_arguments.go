@@ -82,7 +82,7 @@ func (t *taggedRest) add(piece string) (string, error) {
 	// Add the further arguments.
 	for _, member := range members {
 		key, value, found := strings.Cut(member, syntax.AfterKey)
-		typed := typedValue(value, t.schema.Get("properties."+gjson.Escape(key)))
+		typed := typedValue(value, t.types(t.schema.Get("properties."+gjson.Escape(key))))
 		if !found || typed == "" {
 			return "", ErrUnusableCall
 		}
@@ -99,32 +99,59 @@ func (t *taggedRest) hasValueEnd(text string) bool {
 // pythonLiterals are how some templates write JSON's.
 var pythonLiterals = strings.NewReplacer("True", "true", "False", "false", "None", "null")
 
-// typedValue returns a tagged value as JSON of a type that its schema allows, or "" if there is none.
-// Only the schema tells a string from a number, because strings have no quotes.
-func typedValue(text string, schema gjson.Result) string {
-	var types []string
-	for _, name := range schema.Get("[type,anyOf.#.type,oneOf.#.type].@flatten").Array() {
-		types = append(types, name.Str)
+// types returns the types that the schema of an argument names or implies.
+func (t *taggedRest) types(schema gjson.Result) (types []string) {
+	const maxSchemas = 64 // references may form a cycle
+	schemas := []gjson.Result{schema}
+	for i := 0; i < min(len(schemas), maxSchemas); i++ {
+		schema := schemas[i]
+		for _, name := range schema.Get("type").Array() {
+			types = append(types, name.Str)
+		}
+		for _, value := range schema.Get("[enum,[const]].@flatten").Array() {
+			types = append(types, typeOf(value))
+		}
+		schemas = append(schemas, schema.Get("[anyOf,oneOf,allOf].@flatten").Array()...)
+		if path, isLocal := strings.CutPrefix(schema.Get("$ref").Str, "#/"); isLocal {
+			target := t.schema
+			for name := range strings.SplitSeq(path, "/") {
+				target = target.Get(gjson.Escape(name))
+			}
+			schemas = append(schemas, target)
+		}
 	}
-	allows := func(names ...string) bool {
-		return len(types) == 0 ||
-			slices.ContainsFunc(names, func(name string) bool { return slices.Contains(types, name) })
-	}
+	return types
+}
 
+// typeOf returns the name that a schema has for the type of a value.
+func typeOf(value gjson.Result) string {
+	switch {
+	case value.Type == gjson.String:
+		return "string"
+	case value.Type == gjson.Number:
+		return "number"
+	case value.IsBool():
+		return "boolean"
+	case value.IsArray():
+		return "array"
+	case value.IsObject():
+		return "object"
+	}
+	return "null"
+}
+
+// typedValue returns a tagged value as JSON, or "" if it has none of the types. Without types, any
+// will do. Only they tell a string from a number, because strings have no quotes.
+func typedValue(text string, types []string) string {
+	allows := func(name string) bool { return len(types) == 0 || slices.Contains(types, name) }
 	literal := strings.TrimSpace(text)
 	if len(literal) <= len("False") {
 		literal = pythonLiterals.Replace(literal)
 	}
-	if value := gjson.Parse(literal); gjson.Valid(literal) {
-		fits := value.IsBool() && allows("boolean") ||
-			value.Type == gjson.Null && allows("null") ||
-			value.Type == gjson.Number && allows("number", "integer") ||
-			value.IsArray() && allows("array") ||
-			value.IsObject() && allows("object")
-		// A schema without strings may also refer to further types.
-		if fits || !allows("string") {
-			return literal
-		}
+	kind := typeOf(gjson.Parse(literal))
+	fits := allows(kind) || (kind == "number" && allows("integer"))
+	if gjson.Valid(literal) && kind != "string" && fits {
+		return literal
 	}
 	if allows("string") {
 		return quote(text)

@@ -55,8 +55,8 @@ func serve(s *Stream, events string) (request gjson.Result, got string, err erro
 func TestCalls_Buffered(t *testing.T) {
 	withField := func(field string) string { return "{" + field + "," + callRequest[1:] }
 	half := callChunks(0, `{"a": "x`)
-	if _, got := callStream(callRequest, continuesCalls, half); got != half {
-		t.Errorf("an ordinary call became %s", got)
+	if s, got := callStream(callRequest, continuesCalls, half); got != half || !s.Movable() {
+		t.Errorf("an ordinary call became %s, or cannot move", got)
 	}
 	if _, got := callStream(callRequest, prefill.Support{Server: prefill.LlamaCpp, Text: true}, half); got != "" {
 		t.Errorf("an unverified server's call became %s", got)
@@ -99,9 +99,9 @@ func TestCalls_TriedAgain(t *testing.T) {
 	s, got := callStream(callRequest, continuesCalls, callChunks(0, `{"a": "x`))
 	const parseError = `data: {"error":{"code":500,"message":"Failed to parse input at pos 3"}}` + "\n\n"
 	for i, step := range []struct{ prefill, events string }{
-		{`<call f>{"a": "x`, callChunks(0, "y", `" z`)},      // invalid JSON
-		{`<call f>{"a": "xy`, callChunks(0, `"}`)},           // b is missing
-		{`<call f>{"a": "xy`, callChunks(0, `"`) + callsEnd}, // it ends early
+		{`<call f>{"a": "x`, callChunks(0, "y", `" z`)},                // invalid JSON
+		{`<call f>{"a": "xy`, callChunks(0, `"}`)},                     // b is missing
+		{`<call f>{"a": "xy`, callChunks(0, "</", "call>") + callsEnd}, // it ends early
 		{`<call f>{"a": "xy`, parseError},
 		{`<call f>{"a": "xy`, callChunks(0, `", "b": 1`, "}")},
 	} {
@@ -128,7 +128,8 @@ func TestCalls_TriedAgain(t *testing.T) {
 // A call that no server finishes ends in an error, and its client gets no end.
 func TestCalls_Unfinished(t *testing.T) {
 	for events, want := range map[string]error{
-		callChunks(0, `"}`): dialect.ErrUnusableCall,
+		callChunks(0, `"}`):                                  dialect.ErrUnusableCall,
+		callChunks(0, `", "b": 1, "a": 2}`):                  dialect.ErrUnusableCall,
 		strings.Replace(callsEnd, "tool_calls", "length", 1): dialect.ErrCallAtLimit,
 	} {
 		s, _ := callStream(callRequest, continuesCalls, callChunks(0, `{"a": "x`))
@@ -139,6 +140,17 @@ func TestCalls_Unfinished(t *testing.T) {
 		if rest, complete := s.End(nil, true); !errors.Is(err, want) || got != "" || len(rest) > 0 || complete {
 			t.Errorf("%v after %s%s", err, got, rest)
 		}
+	}
+}
+
+func TestCalls_LimitAfterCall(t *testing.T) {
+	s, got := callStream(callRequest, continuesCalls, callChunks(0, `{"a": "x`))
+	for _, events := range []string{callChunks(0, `", "b": 1}`), strings.Replace(callsEnd, "tool_calls", "length", 1)} {
+		_, more, _ := serve(s, events)
+		got += more
+	}
+	if client := assemble(got); !strings.Contains(got, `"length"`) || len(client.problems) > 0 {
+		t.Errorf("the client has %s", got)
 	}
 }
 

@@ -159,7 +159,7 @@ func (s *Stream) Movable() bool {
 	if !s.delivered.hasOutput || s.Restartable() {
 		return true
 	}
-	return s.continuesExactly(&s.delivered) && s.limitObstacle() == nil && !s.server.received.hasTool
+	return s.continuesExactly(&s.delivered) && s.limitObstacle() == nil && !s.discardsCall()
 }
 
 // MovableSoon is Movable, except that it ignores what the next token usually changes, such as
@@ -171,8 +171,11 @@ func (s *Stream) MovableSoon() bool {
 	if !s.delivered.hasOutput || s.Restartable() {
 		return true
 	}
-	return s.continuationObstacle(&s.delivered) == nil && !s.server.received.hasTool
+	return s.continuationObstacle(&s.delivered) == nil && !s.discardsCall()
 }
+
+// discardsCall reports whether the server has begun a tool call of which the client has nothing.
+func (s *Stream) discardsCall() bool { return s.server.received.hasTool && !s.delivered.hasCalls }
 
 // AtRisk reports whether output that may yet come would make the stream unmovable.
 func (s *Stream) AtRisk() bool {

@@ -62,7 +62,7 @@ var gateMutants = []Mutant{
 	},
 	{
 		Name: "tool-call-not-buffered",
-		What: "With resume always, the gate delivers a tool call while it is generated.",
+		What: "With resume always, the gate delivers a tool call that no server could continue.",
 		Changes: []Change{
 			{File: "internal/gate/clientside/resume.go", Old: `call.Resume == resume.Always,`, New: `false,`},
 		},
