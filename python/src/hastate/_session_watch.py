@@ -5,9 +5,11 @@ from __future__ import annotations
 
 import collections
 import copy
+import dataclasses
 import heapq
 import itertools
 from collections.abc import Iterable, Iterator
+from typing import NamedTuple
 
 from ._connection import Call
 from ._errors import Closed, Compacted, Error, from_item
@@ -24,6 +26,17 @@ MAX_ENTRIES = 1024  # in one request
 MAX_PROGRESS = 100  # readers that one notice wakes only to report progress; they take turns
 
 
+class _Arrival(NamedTuple):
+    """A notice that waits to be read. Its watches share it, or the garbage collector would hold up the lease."""
+
+    revision: int
+    event: pb.SessionEvent | None
+    cost: int  # its part of the window
+
+
+_RESYNC = _Arrival(0, None, 0)
+
+
 def watch_sessions(pool: Pool, request: pb.WatchSessionsRequest, after: int) -> Stream[Change]:
     lane = pool.lane()
     shared: _SharedStream = lane.watches.get(_SharedStream) or _SharedStream(pool, lane)
@@ -34,10 +47,10 @@ def watch_sessions(pool: Pool, request: pb.WatchSessionsRequest, after: int) -> 
             if pool.closed.is_set:
                 raise Closed("the client is closed")
             if watch.changes:
-                change, cost = watch.changes.popleft()
-                watch.told = change.revision
-                shared.consume(watch, cost)
-                yield change
+                arrival = watch.changes.popleft()
+                watch.told = arrival.revision
+                shared.consume(watch, arrival.cost)
+                yield watch.to_change(arrival)
             elif watch.error:
                 raise watch.error
             elif watch.after > watch.told:
@@ -71,7 +84,7 @@ class _Watch:
         self.id = 0  # on the current stream
         self.after = after  # all changes up to this revision have arrived
         self.told = after  # the revision that the reader knows
-        self.changes: collections.deque[tuple[Change, int]] = collections.deque()  # each with its part of the window
+        self.changes: collections.deque[_Arrival] = collections.deque()
         self.consumed = 0  # bytes of the window that the node has not been given back
         self.error: Error | None = None
         self.news = Signal()
@@ -86,15 +99,16 @@ class _Watch:
         self.consumed = 0
         self._resync = self._reader_has_state and not self.after
         self._listed_to = 0
-        unread = sum(cost for _, cost in self.changes)
+        unread = sum(arrival.cost for arrival in self.changes)
         begin = pb.SharedWatchBegin(id=id, watch=self._request, window=max(1, WINDOW - unread))
         begin.watch.after_revision = self.after
         return begin
 
-    def receive(self, revision: int, event: pb.SessionEvent | None, cost: int) -> None:
+    def receive(self, arrival: _Arrival) -> None:
+        revision, event, _ = arrival
         if self._resync:
             self._resync = self._reader_has_state = False
-            self._queue(Change(resync=True))
+            self._queue(_RESYNC)
         was_listing = not self.after
         if revision > self.after and revision >= self._listed_to:
             self.after = revision
@@ -103,25 +117,29 @@ class _Watch:
             if not revision:
                 self._listed_to = max(self._listed_to, event.revision)
             self._reader_has_state = True
-            session = event.session
-            if self._request.keys_only and session.value:  # a node may ignore that, and other watches need it
-                session = copy.deepcopy(session)
-                session.ClearField("value")
-            change = Change(
-                to_session(session),
-                event.deleted,
-                event.expired,
-                revision=self.after,
-                appended=event.appended,
-                trim_before=event.trim_before,
-            )
-            self._queue(change, cost)
+            self._queue(arrival if revision == self.after else arrival._replace(revision=self.after))
         elif was_listing and self.after:
-            self._queue(Change(revision=self.after))
+            self._queue(arrival)
 
-    def _queue(self, change: Change, cost: int = 0) -> None:
-        self.changes.append((change, cost))
+    def _queue(self, arrival: _Arrival) -> None:
+        self.changes.append(arrival)
         self.news.set()
+
+    def to_change(self, arrival: _Arrival) -> Change:
+        event = arrival.event
+        if not event:
+            return Change(resync=arrival is _RESYNC, revision=arrival.revision)
+        session = to_session(event.session)
+        if self._request.keys_only and session.value:  # a node may ignore that
+            session = dataclasses.replace(session, value=b"")
+        return Change(
+            session,
+            event.deleted,
+            event.expired,
+            revision=arrival.revision,
+            appended=event.appended,
+            trim_before=event.trim_before,
+        )
 
     def fail(self, error: Error) -> None:
         self.error = error
@@ -218,9 +236,9 @@ class _SharedStream:
                 self._end(watches, notice)
                 continue
             event = notice.event if notice.HasField("event") else None
-            revision, cost = notice.revision, notice.bytes
+            arrival = _Arrival(notice.revision, event, notice.bytes)
             for watch in watches:
-                watch.receive(revision, event, cost)
+                watch.receive(arrival)
             if not event:
                 if len(watches) > MAX_PROGRESS:
                     watches = heapq.nsmallest(MAX_PROGRESS, watches, key=lambda watch: watch.told)
