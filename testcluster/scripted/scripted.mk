@@ -39,7 +39,7 @@ test-applications: $(APPLICATIONS)/node_modules/.package-lock.json ## Claude Cod
 # $(call weights_test,ARGUMENTS): TestWeights with the real model and llama-server, and more flags.
 weights_test = weights='$(abspath $(WEIGHTS))' llama='$(LLAMA_SERVER)' && weights=$${weights:-$$($(SCRIPTED)/install_weights.sh)} && \
 	llama=$${llama:-$$(scripts/model-server.sh llama-server)} && \
-	go test -count=1 -timeout 120m -exec $(abspath $(SCRIPTED))/isolated.sh -v -run '^Test(Cuts|Templates)$$/$(RUN)' ./testcluster/weights \
+	go test -count=1 -timeout 120m -exec $(abspath $(SCRIPTED))/isolated.sh -v -run '^Test(Cuts|Calls|Templates)$$/$(RUN)' ./testcluster/weights \
 	-args -weights "$$weights" -llama-server "$$llama" $(1)
 
 test-weights: ## cut a real model's streams at every event, on llama.cpp, Ollama, vLLM and SGLang; RUN=vllm, RECORD=1, WEIGHTS
@@ -48,7 +48,7 @@ test-weights: ## cut a real model's streams at every event, on llama.cpp, Ollama
 		$(call weights_test,-ollama "$$ollama" -vllm-env "$$vllm" -sglang-env "$$sglang" $(if $(RECORD),-record,-all))
 
 test-weights-sample: ## the hard cuts and one chat template, on llama.cpp only
-	@$(call weights_test)
+	@$(call weights_test,-test.skip TestCalls)
 
 .PHONY: test-identity
 test-identity: ## equal and fine-tuned weights on two hosts, with real llama.cpp, Ollama and vLLM; RUN=vllm/equal, WEIGHTS

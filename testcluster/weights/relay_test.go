@@ -111,11 +111,12 @@ func (r *relay) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	body := string(must(io.ReadAll(req.Body)))
 	stored, _ := r.cuts.Load(req.Header.Get("X-Cut"))
 	c, _ := stored.(*cut)
+	generates := gjson.Get(body, "stream").Bool() && !strings.HasSuffix(req.URL.Path, "/count_tokens")
 	var res response
 	switch {
 	case req.Method != http.MethodPost: // a health check
 		return
-	case c == nil || !gjson.Get(body, "stream").Bool() || gjson.Get(body, `messages.#(content=="Hello")`).Exists():
+	case c == nil || !generates || gjson.Get(body, `messages.#(content=="Hello")`).Exists():
 		// A probe.
 		res = r.server(req.URL.Path, body)
 	case c.begun:

@@ -174,23 +174,21 @@ func pythonEnv(more ...string) []string {
 // startVLLM needs the llama-server, which computes its tokens.
 func startVLLM(t *testing.T) post {
 	t.Helper()
-	flags := "--served-model-name " + model +
-		" --enforce-eager --max-model-len 1024 --trust-request-chat-template --enable-auto-tool-choice " +
-		"--tool-call-parser hermes --host 127.0.0.1 --port " +
-		ports[vllm]
-	return run(t, ports[vllm], "/health", proc.Spec{
+	const flags = "--max-model-len 1024 --trust-request-chat-template --tool-call-parser hermes"
+	source := filepath.Join(*weightsDir, "source")
+	return launchVLLM(t, ports[vllm], source, flags, "SCRIPT_MODEL_URL=http://127.0.0.1:"+ports[llamaCpp])
+}
+
+// launchVLLM takes the model's directory, further flags and an environment variable.
+func launchVLLM(t *testing.T, port, dir, flags, variable string) post {
+	t.Helper()
+	flags += " --served-model-name " + model + " --enforce-eager --enable-auto-tool-choice --host 127.0.0.1 --port " + port
+	args := []string{"-c", "from scripted_vllm.launch import main; main()", "serve", dir}
+	return run(t, port, "/health", proc.Spec{
 		Path: filepath.Join(*vllmEnv, "bin/python"),
-		Args: append(
-			[]string{
-				"-c",
-				"from scripted_vllm.launch import main; main()",
-				"serve",
-				filepath.Join(*weightsDir, "source"),
-			},
-			strings.Fields(flags)...,
-		),
+		Args: append(args, strings.Fields(flags)...),
 		Env: pythonEnv(
-			"SCRIPT_MODEL_URL=http://127.0.0.1:"+ports[llamaCpp],
+			variable,
 			"VLLM_NO_USAGE_STATS=1",
 			"VLLM_HOST_IP=127.0.0.1",
 			"VLLM_WORKER_MULTIPROC_METHOD=fork",
@@ -200,23 +198,21 @@ func startVLLM(t *testing.T) post {
 
 func startSGLang(t *testing.T) post {
 	t.Helper()
-	flags := "--served-model-name " + model +
-		" --device cpu --dtype float32 --attention-backend torch_native --sampling-backend pytorch " +
-		"--disable-overlap-schedule " +
-		"--max-total-tokens 16384 --context-length 1024 --sleep-on-idle --host 127.0.0.1 --port " + ports[sglang]
-	return run(t, ports[sglang], "/ready", proc.Spec{
+	source := filepath.Join(*weightsDir, "source")
+	return launchSGLang(t, ports[sglang], source, "--context-length 1024", "SGLANG_PLUGINS=none")
+}
+
+// launchSGLang has the parameters of launchVLLM.
+func launchSGLang(t *testing.T, port, dir, flags, variable string) post {
+	t.Helper()
+	flags += " --served-model-name " + model +
+		" --device cpu --dtype float32 --attention-backend torch_native --sampling-backend pytorch" +
+		" --disable-overlap-schedule --max-total-tokens 16384 --sleep-on-idle --host 127.0.0.1 --port " + port
+	args := []string{"-c", "from scripted_sglang.launch import main; main()", "serve", "--model-path", dir}
+	return run(t, port, "/ready", proc.Spec{
 		Path: filepath.Join(*sglangEnv, "bin/python"),
-		Args: append(
-			[]string{
-				"-c",
-				"from scripted_sglang.launch import main; main()",
-				"serve",
-				"--model-path",
-				filepath.Join(*weightsDir, "source"),
-			},
-			strings.Fields(flags)...,
-		),
-		Env: pythonEnv("SGLANG_PLUGINS=none", "SGLANG_USE_CPU_ENGINE=1", "TORCHDYNAMO_DISABLE=1"),
+		Args: append(args, strings.Fields(flags)...),
+		Env:  pythonEnv(variable, "SGLANG_USE_CPU_ENGINE=1", "TORCHDYNAMO_DISABLE=1"),
 	})
 }
 
@@ -227,8 +223,24 @@ type server struct {
 	own, reference post
 }
 
-// open returns a server that responds to equal requests equally.
+// open returns the server of a preset, with the real model.
 func open(t *testing.T, name string) server {
+	t.Helper()
+	return remembered(t, name, func() server {
+		reference := startLlamaCpp(t, ports[llamaCpp])
+		own := map[string]func(*testing.T) post{
+			llamaCpp: func(*testing.T) post { return reference },
+			ollama:   startOllama,
+			vllm:     startVLLM,
+			sglang:   startSGLang,
+		}[name](t)
+		return server{own: own, reference: reference}
+	})
+}
+
+// remembered returns a server that responds to equal requests equally. It is the recording with that
+// name, or with -weights the result of start.
+func remembered(t *testing.T, name string, start func() server) server {
 	t.Helper()
 	file, responses := filepath.Join("testdata", name+".json.gz"), map[string]response{}
 	var own, reference post
@@ -243,13 +255,8 @@ func open(t *testing.T, name string) server {
 		}
 		reference = own
 	} else {
-		reference = startLlamaCpp(t, ports[llamaCpp])
-		own = map[string]func(*testing.T) post{
-			llamaCpp: func(*testing.T) post { return reference },
-			ollama:   startOllama,
-			vllm:     startVLLM,
-			sglang:   startSGLang,
-		}[name](t)
+		started := start()
+		own, reference = started.own, started.reference
 	}
 	if *record {
 		t.Cleanup(func() {
