@@ -160,6 +160,7 @@ func (a *app) planFleet(dir string, o *apply.Options, purpose apply.Purpose) err
 	request.ClusterChecksKeys = true
 	request.Operator = o.Operator
 	request.GuardSecrets = !o.Overwrite
+	request.AppliedFile = o.Copy.AppliedFile()
 	request.HostsOnly = purpose != apply.ToApply
 	plan, err := provision.NewPlan(request)
 	if err != nil {

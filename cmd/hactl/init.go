@@ -25,7 +25,7 @@ func checkBackupStore(location, endpoint, credentials string) error {
 
 func (a *app) initCmd() *cobra.Command {
 	r := fleetRequest("")
-	var dryRun bool
+	var dryRun, overwrite bool
 	cmd := &cobra.Command{
 		Use:   "init --dir DIR [--hosts A,B --witness C --preset PRESET [flags] -- SERVER COMMAND]",
 		Short: "Write the configuration and certificates of a production cluster, offline",
@@ -62,6 +62,7 @@ host, and later add or replace hosts in it.`,
 				command = append([]string{"env"}, command...)
 			}
 			r.Command = command
+			r.GuardSecrets = !overwrite
 			r.Preset = kinds.ParseName(r.Preset)
 			r.Hosts = input.List(strings.Join(r.Hosts, ","))
 			r.Witnesses = input.List(strings.Join(r.Witnesses, ","))
@@ -90,6 +91,7 @@ host, and later add or replace hosts in it.`,
 	f.StringVar(&r.S3Credentials, "s3-credentials-file", "",
 		"AWS credentials `file` for backups, copied to every host (default: the hosts' instance role)")
 	f.StringVar(&r.Replace, "replace", "", "`host` that leaves the cluster; its directory moves to DIR/replaced")
+	f.BoolVar(&overwrite, "overwrite", false, "accept a secret's value that an earlier run has replaced")
 	f.BoolVar(&dryRun, "dry-run", false, "show what would change, and write nothing")
 	return cmd
 }

@@ -70,6 +70,14 @@ type Copy struct {
 	logins map[string]shell
 }
 
+// AppliedFile returns the fleet file that was applied last, or "". c may be nil.
+func (c *Copy) AppliedFile() string {
+	if c == nil {
+		return ""
+	}
+	return c.last.File
+}
+
 func (c *Copy) readRecord() error {
 	data, err := os.ReadFile(c.dir.Path(provision.SyncFile))
 	if errors.Is(err, fs.ErrNotExist) || c.dir.IsNew() {

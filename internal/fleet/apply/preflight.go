@@ -102,13 +102,10 @@ func (r *Run) isMember(h *host) bool {
 
 // checkOverride refuses to move a server out of a unit whose settings it may need.
 func (h *host) checkOverride(found *findings) {
-	if h.installed.HasServerInHostNode() && h.facts["override"] == "hanode" {
-		found.add(
-			true,
-			"%s: its model server moves from hanode.service to a unit of its own, which lacks the settings "+
-				"of 'systemctl edit hanode': give it those that it needs with 'systemctl edit hanode@'",
-			h.Address,
-		)
+	if name := h.facts["override"]; name != "" && h.installed.HasServerInHostNode() {
+		found.add(true, "%s: its model server moves to a unit that lacks /etc/systemd/system/hanode.service.d/%s: "+
+			"put the lines that the server needs, or none, into /etc/systemd/system/hanode@.service.d/%[2]s",
+			h.Address, name)
 	}
 }
 

@@ -118,8 +118,8 @@ func TestDefaultModel_MovesOneHostAtATime(t *testing.T) {
 		s.settle()
 		s.watchAvailability()
 
-		s.machines["10.0.0.2"].facts = "override hanode\n"
-		expectText(t, s.apply(t.Context(), file), "systemctl edit hanode@")
+		s.machines["10.0.0.2"].facts = "override limits.conf\n"
+		expectText(t, s.apply(t.Context(), file), "hanode@.service.d/limits.conf")
 		s.machines["10.0.0.2"].facts = ""
 
 		must(t, s.apply(t.Context(), file))

@@ -21,7 +21,7 @@ func (f editedFile) describeEdit(name string, generated, value *yaml.Node) edit 
 	e := edit{name: name, value: value}
 	switch base := path.Base(f.name); {
 	case value == nil:
-		e.advice = "it was removed, so remove it from " + FleetFile + ", or give it another value there"
+		e.advice = "it was removed, so give it the value that you want in " + FleetFile
 	case base == KeepalivedFile && name == wholeFile:
 		e.advice = "for other settings than vip_interface and vip_router_id, remove vip, and run keepalived yourself"
 	case name == wholeFile:
@@ -69,6 +69,9 @@ func (f editedFile) describeSetting(e *edit, generated *yaml.Node) {
 	case e.name == commandSetting && f.server != nil:
 		e.keys = f.serverKeys("command")
 		e.value = f.commandToShow(itemsOf(e.value))
+		if strings.Contains(string(encodeYAML(e.value)), hidden) {
+			e.name += " (write the secret in place of " + hidden + ")"
+		}
 	case e.name == "node.profile":
 		e.keys = []string{"profile"}
 	case e.advice != "":

@@ -66,7 +66,8 @@ func (p *Plan) refuseEdits() error {
 	}
 
 	if len(lines.Content) > 0 {
-		problems = append(problems, "merge these lines into "+p.Path(FleetFile)+":",
+		problems = append(problems, "merge these lines into "+p.Path(FleetFile)+
+			" (for all hosts, leave per_host and the host out):",
 			strings.TrimSpace(string(encodeYAML(inBlockStyle(lines)))))
 	}
 	return fmt.Errorf("%w:\n%s", ErrEdited, strings.Join(problems, "\n"))
@@ -134,7 +135,7 @@ func (f editedFile) edits() (edits []edit) {
 func (f editedFile) isReplacedBy(name string, edited, next *yaml.Node) bool {
 	switch {
 	case edited == nil || next == nil:
-		return false
+		return edited == nil // any new value settles a removal
 	case name == commandSetting && f.server != nil:
 		command := f.withPlaceholders(itemsOf(edited))
 		isPart := isSubsequence(f.server.writtenCommand, command) ||

@@ -77,6 +77,14 @@ func TestEdits_WithoutAKeyGetAdvice(t *testing.T) {
 	}
 }
 
+func TestEdits_ANewValueSettlesARemoval(t *testing.T) {
+	dir := memdir.New(t)
+	apply(t, dir, twoModels)
+	put(t, dir, "w/hanode.yaml", strings.Replace(get(dir, "w/hanode.yaml"), "  protect: true", "", 1))
+	apply(t, dir, twoModels+"gate: {protect: false}\n")
+	expect(t, get(dir, "w/hanode.yaml"), "protect: false")
+}
+
 func TestEdits_CommentsAndLineEndsAreNone(t *testing.T) {
 	dir := memdir.New(t)
 	apply(t, dir, twoModels)

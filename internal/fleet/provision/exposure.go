@@ -88,7 +88,8 @@ func (s *server) showsFlags() bool {
 // bindToLoopback adds the settings that keep a known server from listening on all interfaces.
 func (s *server) bindToLoopback() {
 	// A server whose port and name init sets is moved to loopback even with allow_exposed.
-	if s.Verbatim || s.AllowExposed && !s.takesFlags() {
+	isArranged := s.takesFlags() && !s.KeepsAddress
+	if s.Verbatim || s.AllowExposed && !isArranged {
 		return
 	}
 	for _, setting := range s.unsetLoopbackSettings() {

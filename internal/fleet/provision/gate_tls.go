@@ -32,11 +32,12 @@ func (t gateTLS) read(secrets *secretReader) (map[string]string, error) {
 		data, err := input.ReadPEM(path)
 		return string(data), err
 	}
-	cert, err := secrets.readFile(t.Cert, secrets.installedFile("", gateCertFile), readPEM)
+	applied := secrets.applied.GateTLS
+	cert, err := secrets.readFile(t.Cert, secrets.installedCopy("", gateCertFile, t.Cert, applied.Cert), readPEM)
 	if err != nil {
 		return nil, err
 	}
-	key, err := secrets.readFile(t.Key, secrets.installedFile("", gateKeyFile), readPEM)
+	key, err := secrets.readFile(t.Key, secrets.installedCopy("", gateKeyFile, t.Key, applied.Key), readPEM)
 	if err != nil {
 		return nil, err
 	}

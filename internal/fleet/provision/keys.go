@@ -169,7 +169,7 @@ func (p *Plan) gateKeys(l *layout) (string, error) {
 		}
 
 		for i, item := range entry.Keys {
-			key, file, err := p.readKey(name, i, item, inUse)
+			key, file, err := p.readKey(name, item, inUse)
 			if err != nil {
 				return "", at.item(i).errorf("%w", err)
 			}
@@ -227,9 +227,9 @@ func (p *Plan) warnOfDroppedDefaultKey(clientOfKey map[string]string) {
 	}
 }
 
-// readKey returns the key that a client's item with this index stands for, and the file that it comes
+// readKey returns the key that one of a client's items stands for, and the file that it comes
 // from, or "". inUse has the keys of the last run.
-func (p *Plan) readKey(client string, index int, item secret, inUse apikeys.ClientKeys) (key, file string, err error) {
+func (p *Plan) readKey(client string, item secret, inUse apikeys.ClientKeys) (key, file string, err error) {
 	const advice = "write {file: PATH} or {env: NAME}, or {value: KEY} if it is the key itself"
 	switch {
 	case item.bare && keyFileName.MatchString(item.Value):
@@ -246,7 +246,7 @@ func (p *Plan) readKey(client string, index int, item secret, inUse apikeys.Clie
 		key = item.Value
 	default:
 		file = item.File
-		key, err = p.secrets.read(item, p.secrets.installedKey(client, index))
+		key, err = p.secrets.read(item, p.secrets.installedKey(client, item))
 		key = strings.TrimSpace(key)
 	}
 	if err != nil {

@@ -69,7 +69,7 @@ func (s *server) acceptsPortSettings() bool {
 // asWritten is its line with the placeholders.
 func (s *server) needsSlotPorts(asWritten string) bool {
 	leavesDefaultPort := s.bridged() || strings.Contains(asWritten, "{port}")
-	return s.isNew && (leavesDefaultPort || s.sharesMachine)
+	return s.isNew && !s.KeepsAddress && (leavesDefaultPort || s.sharesMachine)
 }
 
 // moveToSlotPorts sets each port of a server with several that its line does not set.

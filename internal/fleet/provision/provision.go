@@ -65,6 +65,8 @@ type Request struct {
 	ClusterChecksKeys bool
 	// Operator is the name in the admin's certificate of a new directory. The default is "admin".
 	Operator string
+	// AppliedFile is the text of the FleetFile that was applied last, or "" if that is not known.
+	AppliedFile string
 	// GuardSecrets refuses a secret's value that an earlier run has replaced.
 	GuardSecrets bool
 	// HostsOnly is for a command that only needs to know what runs where. Its plan reads no secret,

@@ -162,15 +162,16 @@ func (r renderer) renderServer(host *placedHost, s *server, files Files) (err er
 
 	// Copy the operator's files that the node needs to reach its server.
 	at := r.root.key("models").key(s.Group)
+	applied := r.secrets.applied.Models[s.Group]
 	if s.APIKeyFile != "" {
-		installed := r.secrets.installedFile(s.Group, serverKeyFile)
+		installed := r.secrets.installedCopy(s.Group, serverKeyFile, s.APIKeyFile, applied.APIKeyFile)
 		files[path.Join(s.Name, serverKeyFile)], err = r.secrets.readFile(s.APIKeyFile, installed, readServerKey)
 		if err != nil {
 			return at.key("api_key_file").errorf("%w", err)
 		}
 	}
 	if s.CAFile != "" {
-		installed := r.secrets.installedFile(s.Group, serverCAFile)
+		installed := r.secrets.installedCopy(s.Group, serverCAFile, s.CAFile, applied.CAFile)
 		files[path.Join(s.Name, serverCAFile)], err = r.secrets.readFile(s.CAFile, installed, readServerCA)
 		if err != nil {
 			return at.key("ca_file").errorf("%w", err)

@@ -39,6 +39,8 @@ type replacedValue struct {
 type secretReader struct {
 	dir    string
 	before *state
+	// applied is Request.AppliedFile, or the zero value.
+	applied File
 	// operator, guard and hostsOnly are from the Request.
 	operator  string
 	guard     bool
@@ -53,7 +55,9 @@ type secretReader struct {
 }
 
 func (p *Plan) newSecretReader() *secretReader {
+	applied, _, _ := parseFile(FleetFile, []byte(p.request.AppliedFile)) // it may be unknown
 	return &secretReader{
+		applied:   applied,
 		dir:       p.dir,
 		before:    &p.before,
 		operator:  cmp.Or(p.request.Operator, adminName),
@@ -126,7 +130,7 @@ func (r *secretReader) replace(record secretRecord, value string) (secretRecord,
 	isValue := func(old replacedValue) bool { return old.Hash == apikeys.Hash(strings.TrimSpace(value)) }
 	if i := slices.IndexFunc(record.Replaced, isValue); i >= 0 && r.guard {
 		return record, fmt.Errorf("has an old value here, which %s replaced at %s: update it, or remove it here "+
-			"to keep the installed one; to go back on purpose, run 'hactl apply --overwrite'",
+			"to keep the installed one; to go back on purpose, add --overwrite",
 			record.Replaced[i].By, record.Replaced[i].At.Format(time.RFC3339))
 	}
 
@@ -151,23 +155,48 @@ func (r *secretReader) warnings() []string {
 		strings.Join(slices.Sorted(maps.Keys(r.lacking)), ", ")}
 }
 
-// installedKey returns a client's key with this index as of the last run, or "".
-func (r *secretReader) installedKey(client string, index int) string {
+// The methods below find a secret in the files of the last run, for a state without Secrets. They
+// return "" unless the file that was applied last had the same reference there.
+
+// installedKey returns one of a client's keys.
+func (r *secretReader) installedKey(client string, item secret) string {
+	listed := r.applied.Keys[client].Keys
+	index := slices.Index(listed, item)
 	for _, host := range r.before.Hosts {
-		if keys := keysByClient(host.Files[GateKeysFile])[client]; index < len(keys) {
+		if keys := keysByClient(host.Files[GateKeysFile])[client]; index >= 0 && len(keys) == len(listed) {
 			return keys[index]
 		}
 	}
 	return ""
 }
 
-// installedVariable returns a server's variable as of the last run, or "".
+// installedVariable returns one of a server's variables.
 func (r *secretReader) installedVariable(host *placedHost, s *server, name string) string {
-	before := r.before.Hosts[host.ID]
-	if record, known := before.Servers[s.Name]; known {
-		return variablesIn(before.Files[path.Join(record.dir(s.Name), envFile)])[name]
+	model := r.applied.Models[s.Group]
+	hostKey := ""
+	for key := range model.PerHost {
+		if parsed, _ := parseHost(key); parsed.ID == host.ID {
+			hostKey = key
+		}
 	}
-	return variablesIn(r.installedFile(s.Group, envFile))[name]
+	if model.placementOn(hostKey).Env[name] != s.Env[name] {
+		return ""
+	}
+
+	before := r.before.Hosts[host.ID]
+	record, known := before.Servers[s.Name]
+	if !known {
+		return "" // another server has the reference, or the operator needs the value
+	}
+	return variablesIn(before.Files[path.Join(record.dir(s.Name), envFile)])[name]
+}
+
+// installedCopy returns the copy of a file. appliedSource is the name that the applied file has for source.
+func (r *secretReader) installedCopy(group, name, source, appliedSource string) string {
+	if source != appliedSource {
+		return ""
+	}
+	return r.installedFile(group, name)
 }
 
 // installedFile returns a file of one of a group's servers as of the last run, or "". With the group

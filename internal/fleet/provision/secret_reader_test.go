@@ -44,11 +44,10 @@ func TestSecrets_ThatAreLackingKeepTheirValues(t *testing.T) {
 			}
 		}
 		if fromOlderRelease {
-			older, _, _ := strings.Cut(get(dir, stateFile), "\nsecrets:")
-			put(t, dir, stateFile, older+"\n")
+			forgetSecrets(t, dir)
 		}
 
-		p := apply(t, dir, fileWithSecrets)
+		p := run(t, Request{Dir: dir, AppliedFile: fileWithSecrets})
 		if len(p.Changes) > 0 {
 			t.Errorf("changes: %v", p.Changes)
 		}
@@ -89,4 +88,29 @@ func TestSecrets_AReplacedValueReturnsOnlyOnPurpose(t *testing.T) {
 	run(t, Request{Dir: dir, GuardSecrets: true})
 	put(t, dir, "token", "third")
 	expect(t, guarded(), "which bob replaced")
+}
+
+// forgetSecrets makes the state that of an older hactl.
+func forgetSecrets(t *testing.T, dir string) {
+	t.Helper()
+	older, _, _ := strings.Cut(get(dir, stateFile), "\nsecrets:")
+	put(t, dir, stateFile, older+"\n")
+}
+
+func TestSecrets_OfAnOlderStateGoByTheirReferences(t *testing.T) {
+	dir := dirWithSecrets(t)
+	both := strings.Replace(fileWithSecrets, "{env: SHOP_KEY}", "[{env: LEAKED}, {env: SHOP_KEY}]", 1)
+	t.Setenv("LEAKED", "leaked-0123456789abcdef")
+	apply(t, dir, both)
+	forgetSecrets(t, dir)
+	t.Setenv("SHOP_KEY", "")
+
+	for _, renamed := range []string{"file: token", "api_key_file: key"} {
+		put(t, dir, FleetFile, strings.Replace(both, renamed, renamed+"2", 1))
+		_, err := NewPlan(Request{Dir: dir, AppliedFile: both})
+		expect(t, fmt.Sprint(err), "no value for it")
+	}
+	expect(t, refusal(t, dir, fileWithSecrets), "no value for it") // the applied file is not known
+	run(t, Request{Dir: dir, AppliedFile: both})
+	expect(t, get(dir, "a/client-keys"), "shop-0123456789abcdef", "!leaked")
 }

@@ -139,8 +139,9 @@ func (h *placedHost) completeCommands() error {
 	containerNames := map[string]bool{}
 
 	for _, s := range h.servers {
-		record := before[s.Name]
+		record, known := before[s.Name]
 		s.isNew = record.Slot == 0
+		s.KeepsAddress = record.KeepsAddress || known && record.Slot == 0
 		s.Kept = record.Kept
 		s.HasSlotPorts = record.HasSlotPorts
 		if err := s.complete(); err != nil {

@@ -85,6 +85,9 @@ type serverRecord struct {
 	// HasSlotPorts is set if init moves the server's HTTP, gRPC and metrics ports to those of its
 	// slot. That is decided when the server is new, because a later change would restart it.
 	HasSlotPorts bool `yaml:"slot_ports,omitempty"`
+	// KeepsAddress is set if the server has run in the host's own node, where it listened at its
+	// default address. Other programs may rely on that.
+	KeepsAddress bool `yaml:"keeps_address,omitempty"`
 }
 
 // dir returns the subdirectory that has the files of the server with this name.

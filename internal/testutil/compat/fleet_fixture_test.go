@@ -93,7 +93,7 @@ func testFleetDirectory(t *testing.T, release string) {
 					if node, server, has := strings.Cut(released, `,"instances":`); has && name == "init" {
 						released = node + "}"
 						moved := after[filepath.Dir(path)+"/default-1/hanode.yaml"]
-						if !strings.HasSuffix(moved, strings.Replace(server, ":8080", ":7302", 1)) {
+						if !strings.HasSuffix(moved, server) {
 							t.Errorf("%s had the server %s, which is now %s", path, server, moved)
 						}
 					}

@@ -31,10 +31,16 @@ echo machine $(cat /proc/sys/kernel/random/boot_id) $(readlink /proc/self/ns/net
 if grep -rqsE '^ *(Bind(ReadOnly)?Paths|Root(Directory|Image)) *=' /etc/systemd/system/hanode*.d; then
   echo mounts yes
 fi
-if [ -s /etc/systemd/system/hanode.service.d/override.conf ] &&
-  ! ls /etc/systemd/system/hanode@*.service.d/override.conf >/dev/null 2>&1; then
-  echo override hanode
-fi
+# The operator's drop-ins of hanode.service for which the unit of a default model has none of the same name.
+units=/etc/systemd/system
+for file in "$units"/hanode.service.d/*.conf; do
+  name=${file##*/}
+  case $name in
+  gpu.conf | install.conf | docker.conf | podman.conf) ;;
+  *) find "$units"/hanode@.service.d/"$name" "$units"/hanode@default-*.service.d/"$name" 2>/dev/null | grep -q . ||
+    [ ! -s "$file" ] || echo override "$name" ;;
+  esac
+done
 if dpkg --status hastate >/dev/null 2>&1 || rpm -q hastate >/dev/null 2>&1; then
   echo packaged yes
 fi
