@@ -169,7 +169,7 @@ func (s *server) choosePort(asWritten, slotPort string) string {
 		return s.publishPort(slotPort, serverPort)
 	case strings.Contains(asWritten, "{port}"):
 		return slotPort
-	case namedPort != "" || len(s.Command) == 0:
+	case namedPort != "" || s.KeepsAddress || len(s.Command) == 0:
 		// Keep a port that the operator has chosen, or that of a server that hanode does not start.
 		return serverPort
 	case s.takesFlags():
