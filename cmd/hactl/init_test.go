@@ -120,7 +120,8 @@ func TestInit_Again(t *testing.T) {
 	}
 	for _, dir := range []string{"prod/b.test/", "prod/c.test/"} {
 		config := files[dir+"hanode.yaml"]
-		if strings.Contains(config, "bootstrap_expect") || !strings.Contains(files[dir+"default-1/hanode.yaml"], "llama-server") ||
+		if strings.Contains(config, "bootstrap_expect") ||
+			!strings.Contains(files[dir+"default-1/hanode.yaml"], "llama-server") ||
 			!strings.Contains(config, "age1") ||
 			!strings.Contains(files[dir+"client-keys"], first["prod/client-key"]) {
 			t.Errorf("%s must join, with the settings and key of the first run:\n%s", dir, config)
