@@ -15,7 +15,7 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 )
 
-// TestHealthFatalStream sends vLLM a stream that kills its engine at the fourth word. vLLM reports
+// TestHealthFatalStream sends vLLM a stream that kills its engine at each word. vLLM reports
 // that inside a response with status 200. The client tries three times, as the SDKs do.
 func TestHealthFatalStream(t *testing.T) {
 	const tag, tries = "fatal", 3
@@ -42,7 +42,7 @@ func TestHealthFatalStream(t *testing.T) {
 	var last timedStream
 	for try := range tries {
 		call, cancel := context.WithTimeout(ctx, startTimeout)
-		last = f.stream(call, chatStreams, "hold "+tag+" at 4 for now", 200, nil)
+		last = f.stream(call, chatStreams, "hold "+tag+" at text for now", 200, nil)
 		cancel()
 		t.Logf("try %d: %q, then %v", try+1, last.text, last.err)
 	}
