@@ -36,7 +36,8 @@ func TestHealthNaNWeights(t *testing.T) {
 	command := func(host int) []string {
 		return []string{*llamaServerPath, "-m", files[host], "--threads", "1", "-c", "2048", "--metrics", "--offline"}
 	}
-	model := object{"preset": "llamacpp", "model": realModel, "command": command(0)}
+	// Without a version, the different weights alone would keep one server out of the pool.
+	model := object{"preset": "llamacpp", "model": realModel, "version": realModel + ":v1", "command": command(0)}
 	f := startUpFleet(t, model, func(host int) object { return object{"command": command(host)} })
 	healthy := f.hosts[0]
 	broken := f.hosts[1]
