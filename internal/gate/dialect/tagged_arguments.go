@@ -10,6 +10,7 @@ import (
 	"github.com/tidwall/gjson"
 
 	"github.com/hastate/hastate/internal/engine/prefill"
+	"github.com/hastate/hastate/internal/gate/jsonscan"
 )
 
 // taggedRest turns the raw text with which a server finishes a tagged call into the rest of the
@@ -150,7 +151,7 @@ func typedValue(text string, types []string) string {
 	}
 	kind := typeOf(gjson.Parse(literal))
 	fits := allows(kind) || (kind == "number" && allows("integer"))
-	if gjson.Valid(literal) && kind != "string" && fits {
+	if jsonscan.Valid(literal) && kind != "string" && fits {
 		return literal
 	}
 	if allows("string") {
