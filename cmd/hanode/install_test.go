@@ -56,10 +56,16 @@ func TestInitConfig_IsValid(t *testing.T) {
 			if code, _, stderr := hanode("config", "check", "-c", file); code != exitOK || stderr != "" {
 				t.Errorf("%s on %s: %s", name, h.ID, stderr)
 			}
+			if h.Witness {
+				continue
+			}
+			file = plan.Path(h.ID, "default-1", provision.ConfigFile)
+			if code, _, stderr := hanode("config", "check", "-c", file); code != exitOK || stderr != "" {
+				t.Errorf("%s on %s: %s", name, h.ID, stderr)
+			}
 			err := config.ReadFile(file, &o)
-			if err != nil ||
-				!h.Witness &&
-					(!slices.Equal(o.Child.Command, command) || o.Instances[0].Target != "http://127.0.0.1:9000") {
+			if err != nil || !slices.Equal(o.Child.Command, command) ||
+				o.Instances[0].Target != "http://127.0.0.1:9000" {
 				t.Errorf("%s on %s: %q, %+v, %v", name, h.ID, o.Child.Command, o.Instances, err)
 			}
 		}
