@@ -133,8 +133,10 @@ func forEachRecipe(t *testing.T, deb string, test func(s *site, name string, r r
 		"litellm":               litellmPrerequisites,
 		"more-models-than-gpus": ollamaPrerequisites,
 		"stateful-python-server": func(t *testing.T) []string {
-			return []string{pythonPrefix(t) + ":/opt/venv", pythonSource(t) + "/hastate:/opt/notes/v1/hastate",
-				pythonSource(t) + "/hastate:/opt/notes/v2/hastate"}
+			return []string{
+				pythonPrefix(t) + ":/opt/venv", pythonSource(t) + "/hastate:/opt/notes/v1/hastate",
+				pythonSource(t) + "/hastate:/opt/notes/v2/hastate",
+			}
 		},
 		"one-model-across-hosts": func(t *testing.T) []string {
 			return []string{fakeVLLM(t) + ":/opt/vllm/bin/vllm", readableDir(t) + ":/srv/big"}
