@@ -190,14 +190,22 @@ func (t *Tracker) restartLimit() time.Duration {
 // canary, that must not have passed either.
 func (t *Tracker) stallNeedsRestart() bool {
 	isOver := t.stall.since > 0 && t.stall.length() >= t.restartLimit()
-	// A client that leaves proves nothing: its hedge may have won. Later requests must wait in vain too.
-	isExcused := t.stall.excusedAt > 0 && t.stall.waitedAt-t.stall.excusedAt < t.waitLimit()
-	if !isOver || isExcused || t.cfg.OnlyProbed || t.mayRunJob() {
+	if !isOver || t.stallIsExcused() || t.cfg.OnlyProbed || t.mayRunJob() {
 		return false
 	}
 	// A user's limit may be shorter than a canary's timeout.
 	isOverdue := t.canary.running && t.now-t.canary.sentAt >= t.restartLimit()/2
 	return !t.canariesCanRun() || t.canary.failedAt > t.stall.since || isOverdue
+}
+
+// stallIsExcused reports whether a client may be served, or has only just left. That proves nothing,
+// because its hedge may have won. Later requests or canaries must wait in vain too.
+func (t *Tracker) stallIsExcused() bool {
+	limit := t.waitLimit()
+	if t.canariesCanRun() {
+		limit = minWaitLimit // a canary is short, however long the clients' requests are
+	}
+	return t.stall.excusedAt > 0 && t.stall.waitedAt-t.stall.excusedAt < limit
 }
 
 // clientMayBeServed reports whether a client waits for a server that may be working for it. Those
