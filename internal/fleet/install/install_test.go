@@ -126,4 +126,11 @@ func TestCheckTarget(t *testing.T) {
 			t.Errorf("%+v: %v, %q", test, err, said.String())
 		}
 	}
+
+	stateful := installation{options: with("uvicorn app:app --port 2")}
+	stateful.options.Instances[0].Kind = "grpc"
+	var said strings.Builder
+	if err := stateful.checkTarget(stateful.options, &said); err != nil || said.Len() > 0 {
+		t.Errorf("a stateful server with a control port gets %v, %q", err, said.String())
+	}
 }

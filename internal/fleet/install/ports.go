@@ -19,6 +19,7 @@ import (
 	"github.com/prometheus/procfs"
 
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/fleet/provision"
 	"github.com/hastate/hastate/internal/hanode/config"
 )
@@ -43,7 +44,8 @@ func (in *installation) checkTarget(installed config.Options, stderr io.Writer) 
 		return nil
 	}
 	ports := func(o config.Options) (command, target string) {
-		if len(o.Instances) > 0 {
+		// An InstanceService may have a port of its own, beside the one for clients.
+		if len(o.Instances) > 0 && o.Instances[0].Kind != adapter.KindGRPC {
 			_, target, _ = net.SplitHostPort(config.AddressOf(o.Instances[0].Target))
 		}
 		return provision.CommandPort(o.Child.Command), target
