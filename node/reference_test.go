@@ -17,11 +17,11 @@ import (
 	"github.com/hastate/hastate/internal/testutil/refdoc"
 )
 
-const metricsIntro = "# Metrics reference\n\n" +
+const metricsIntro = "# Metrics\n\n" +
 	"Each node serves these at `/metrics` on its HTTP port, with the standard `go_*` and `process_*` metrics.\n" +
 	"Names that end in `_total` are counters. `hastate_gate_*` needs a gate, and `hastate_child_*` a model server\n" +
 	"that hanode starts. See [Monitoring](../monitoring.md) for alerts.\n\n" +
-	"| Metric | Labels | Description |\n|---|---|---|\n"
+	"| Metric and labels | Description |\n|---|---|\n"
 
 // descFields matches Desc.String, the only way to read a Desc. A scrape would miss series without
 // samples.
@@ -65,12 +65,13 @@ func TestReferenceDocs(t *testing.T) {
 		var labels []string
 		for label := range strings.FieldsFuncSeq(m[3]+","+m[4], func(r rune) bool { return r == ',' }) {
 			name, _, _ := strings.Cut(label, "=")
-			labels = append(labels, "`"+name+"`")
+			labels = append(labels, name)
 		}
-		rows = append(
-			rows,
-			fmt.Sprintf("| `%s` | %s | %s |\n", m[1], strings.Join(labels, ", "), strings.ReplaceAll(help, "|", `\|`)),
-		)
+		metric := m[1]
+		if len(labels) > 0 {
+			metric += "{" + strings.Join(labels, ",") + "}"
+		}
+		rows = append(rows, fmt.Sprintf("| `%s` | %s |\n", metric, refdoc.Escape(help)))
 	}
 	slices.Sort(rows)
 	refdoc.Check(t, "../docs/reference/metrics.md", metricsIntro+strings.Join(rows, ""))

@@ -9,6 +9,9 @@ import (
 )
 
 func TestReferenceDocs(t *testing.T) {
-	const intro = "# hactl reference\n\nThe flags of `hactl` itself apply to every command.\n\n"
-	refdoc.Check(t, "../../docs/reference/hactl.md", intro+refdoc.Commands(new(app).root()))
+	root := new(app).root()
+	page := "# hactl\n\n" + root.Long + "\n\n" +
+		"This page lists the commands and their flags. `--help` explains each command at more length.\n\n" +
+		"## Flags of every command\n\n" + refdoc.Flags(root.LocalFlags()) + "\n"
+	refdoc.Check(t, "../../docs/reference/hactl.md", page+refdoc.Commands(root))
 }

@@ -36,8 +36,7 @@ func runFlagGroups() []flagGroup {
 	return groups
 }
 
-// groupFlags makes the help of cmd list its flags by group, and omit those in none. The annotation
-// also feeds docs/reference.
+// groupFlags makes the help of cmd list its flags by group, and omit those in none.
 func groupFlags(cmd *cobra.Command, groups ...flagGroup) *cobra.Command {
 	var text strings.Builder
 	for _, group := range groups {
@@ -47,7 +46,6 @@ func groupFlags(cmd *cobra.Command, groups ...flagGroup) *cobra.Command {
 		}
 		text.WriteString("\n" + group.title + ":\n" + section.FlagUsagesWrapped(120))
 	}
-	cmd.Annotations = map[string]string{"flags": text.String()}
 	cmd.SetUsageFunc(func(cmd *cobra.Command) error {
 		cmd.Printf("Usage:\n  %s\n", cmd.UseLine())
 		if cmd.Example != "" {

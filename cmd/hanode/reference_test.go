@@ -6,74 +6,76 @@ package main
 
 import (
 	"fmt"
-	"strings"
 	"testing"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/hastate/hastate/internal/hanode/config"
 	"github.com/hastate/hastate/internal/testutil/refdoc"
 )
 
-const referenceIntro = "# Configuration reference\n\n" +
-	"The [settings of a node](#settings-of-a-node) come first, then those of\n" +
-	"[an application's gate](#settings-of-an-applications-gate), and then the [commands](#hanode).\n\n" +
+const referenceIntro = "# hanode\n\n" +
+	"This page lists the settings of a node, those of [an application gate](#settings-of-an-application-gate),\n" +
+	"and then the commands. A fleet takes a node's settings in [three blocks](fleet-file.md#settings).\n\n" +
 	"Durations are written as 500ms, 30s, 2h or 7d, and sizes as 65536, 64MiB or 512MB.\n" +
 	"In a file, a comma-separated setting may also be a YAML list, except for `restore.ignore`.\n" +
-	"Unknown keys are refused.\n\n" +
-	"A default in code font is the setting's value. One in plain text applies while the value is empty or 0.\n" +
-	"A setting without a default is empty, 0 or false.\n\n" +
+	"A default in code font is the setting's value. One in plain text applies while the value is empty or 0.\n\n" +
 	"## Settings of a node\n\n" +
-	"Flags override environment variables, which override the keys of `hanode.yaml`.\n" +
-	"The key `gate.listen` is `listen` in the block `gate`, and `instances[]` is an item of that list.\n" +
-	"`hanode config` prints a sample file.\n\n"
+	"The key `gate.listen` is `listen` in the block `gate` of `hanode.yaml`. `hanode config` prints a sample file.\n" +
+	"Each flag also has a variable, such as `HANODE_GATE_LISTEN` for `--gate-listen`.\n" +
+	"Flags override variables, which override the file.\n\n"
 
-const appGateIntro = "## Settings of an application's gate\n\n" +
-	"The flags of `hanode gate` override the keys of its bundle's `gate.yaml`. It reads no variables.\n\n"
+const appGateIntro = "## Settings of an application gate\n\n" +
+	"The flags of `hanode gate` override the keys of the `gate.yaml` in its directory. It reads no variables.\n\n"
 
 func TestReferenceDocs(t *testing.T) {
 	t.Setenv("HANODE_CONFIG", "") // the default of --config
 	page := referenceIntro
 	for _, section := range config.NodeSettings {
-		page += "### " + section.Title + "\n\n" + settingsTable(section, true)
+		page += "### " + section.Title + "\n\n" + settingsTable(section)
 	}
 	page += appGateIntro
 	for _, section := range config.AppGateSettings {
-		page += settingsTable(section, false)
+		page += settingsTable(section)
 	}
 
 	// The commands list only the flags that are not in those tables.
 	root := newRoot()
-	for _, cmd := range root.Commands() {
-		switch cmd.Name() {
-		case "run":
-			groupFlags(cmd, flagGroup{"Flags, besides the settings of a node", []string{"config"}})
-		case "gate":
-			groupFlags(cmd)
-		}
-	}
+	hideSettings(t, root, config.NodeSettings, "run")
+	hideSettings(t, root, config.NodeSettings, "config", "check")
+	hideSettings(t, root, config.AppGateSettings, "gate")
 	refdoc.Check(t, "../../docs/reference/configuration.md", page+refdoc.Commands(root))
 }
 
-// settingsTable returns a section as a Markdown table, followed by its examples.
-func settingsTable(section config.Section, hasVariables bool) string {
-	table := "| Key | Flag | Default | Meaning |\n|---|---|---|---|\n"
-	if hasVariables {
-		table = strings.Replace(table, "Flag", "Flag and variable", 1)
+// hideSettings hides the flags of the settings in the command with this path.
+func hideSettings(t *testing.T, root *cobra.Command, settings config.Table, path ...string) {
+	t.Helper()
+	cmd, _, err := root.Find(path)
+	if err != nil {
+		t.Fatal(err)
 	}
-	escape := strings.NewReplacer("*", `\*`, "|", `\|`, "$", `\$`).Replace
+	isSetting := map[string]bool{}
+	for s := range settings.All() {
+		isSetting[s.Flag] = true
+	}
+	cmd.Flags().VisitAll(func(flag *pflag.Flag) { flag.Hidden = flag.Hidden || isSetting[flag.Name] })
+}
+
+// settingsTable returns a section as a Markdown table, followed by its examples.
+func settingsTable(section config.Section) string {
+	table := "| Key and flag | Default | Meaning |\n|---|---|---|\n"
 	examples := ""
 	for _, s := range section.Settings {
-		flag := ""
+		names := "`" + s.Key + "`"
 		if s.Flag != "" {
-			flag = "`--" + s.Flag + "`"
+			names += "<br>`--" + s.Flag + "`"
 		}
-		if s.Flag != "" && hasVariables {
-			flag += " `" + config.EnvName(s.Flag) + "`"
-		}
-		byDefault := escape(s.Implied)
+		byDefault := refdoc.Escape(s.Implied)
 		if s.Default != nil {
 			byDefault = "`" + s.DefaultText() + "`"
 		}
-		table += fmt.Sprintf("| `%s` | %s | %s | %s |\n", s.Key, flag, byDefault, escape(s.Description()))
+		table += fmt.Sprintf("| %s | %s | %s |\n", names, byDefault, refdoc.Escape(s.Description()))
 		if s.Example != "" {
 			examples += fmt.Sprintf("An example of `%s`:\n\n```yaml%s\n```\n\n", s.Key, s.Example)
 		}

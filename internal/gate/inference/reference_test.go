@@ -13,14 +13,14 @@ import (
 )
 
 const referenceIntro = "# Inference paths\n\n" +
-	"A fleet's gates [pass](../gate.md#passing-only-inference) these requests without any setting.\n" +
+	"A fleet's gates [pass](../gate.md#routing) these requests without any setting.\n" +
 	"`*` matches one segment, and a final `**` one or more. GET includes HEAD, and each path allows OPTIONS.\n"
 
 func TestReferenceDocs(t *testing.T) {
 	refdoc.Check(t, "../../../docs/reference/inference-paths.md", referenceIntro+
 		section("Stateless", "Any server with the model can answer these, and they may run twice.", stateless)+
 		section("Bound to a server", "These keep state on one server or describe it, so they go to the primary.\n"+
-			"[Some are balanced](../balancing.md#what-is-balanced), depending on their content.", bound)+
+			"[Some are balanced](routing.md#the-choice-of-a-server), depending on their content.", bound)+
 		section("Without a slot", "These never wait in the gate's queue while the servers are full.", slotless)+
 		section("Unless a model has the path", "This goes to the primary. If a model lists it among its\n"+
 			"[own paths](routing.md#own-paths), other models get it only at their base URL.", unlessOwned)+

@@ -6,12 +6,9 @@ package refdoc
 
 import (
 	"flag"
-	"fmt"
 	"os"
 	"strings"
 	"testing"
-
-	"github.com/spf13/cobra"
 )
 
 var update = flag.Bool("update-docs", false, "rewrite docs/reference instead of comparing it")
@@ -42,44 +39,4 @@ func Check(t *testing.T, path, page string) {
 		line++
 	}
 	t.Errorf("%s:%d is out of date: run `make docs`\nfile: %q\ncode: %q", path, line+1, file[line], code[line])
-}
-
-// Commands renders the help of cmd and of every visible command below it, one section each.
-// Global flags appear once, with the command that defines them.
-func Commands(cmd *cobra.Command) string {
-	var b strings.Builder
-	text := cmd.Long
-	if text == "" {
-		text = cmd.Short
-	}
-	fmt.Fprintf(&b, "## %s\n\n```text\n%s\n\nUsage:\n  %s\n", cmd.CommandPath(), strings.TrimSpace(text), usage(cmd))
-	if cmd.Example != "" {
-		fmt.Fprintf(&b, "\nExamples:\n%s\n", strings.TrimRight(cmd.Example, "\n"))
-	}
-	if grouped, ok := cmd.Annotations["flags"]; ok {
-		b.WriteString(grouped)
-	} else if flags := cmd.LocalFlags().FlagUsagesWrapped(120); flags != "" {
-		fmt.Fprintf(&b, "\nFlags:\n%s", flags)
-	}
-	b.WriteString("```\n\n")
-	for _, sub := range cmd.Commands() {
-		// The help of the completion commands is cobra's, not ours.
-		if sub.IsAvailableCommand() && cmd.Name() != "completion" {
-			b.WriteString(Commands(sub))
-		}
-	}
-	return b.String()
-}
-
-func usage(cmd *cobra.Command) string {
-	var names []string
-	for _, sub := range cmd.Commands() {
-		if sub.IsAvailableCommand() {
-			names = append(names, sub.Name())
-		}
-	}
-	if len(names) == 0 {
-		return cmd.UseLine()
-	}
-	return cmd.CommandPath() + " [" + strings.Join(names, " | ") + "]"
 }
