@@ -3,6 +3,7 @@
 package hastate_test
 
 import (
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -16,6 +17,10 @@ var (
 	markdownLink = regexp.MustCompile(`\]\(([^):#\s]*)(?:#([^)]*))?\)`) // not a URL, which has a colon
 	heading      = regexp.MustCompile(`(?m)^#+ (.*)$`)
 	notInAnchor  = regexp.MustCompile(`[^\w -]`)
+	// namedPage matches a page's path in a source file, alone, relative or in a URL of this project.
+	namedPage = regexp.MustCompile(
+		`(?:[^\w/]|\.\./|/blob/main/)((?:docs|contributing)/[\w/-]+(?:\.md)?)(?:#([\w-]+))?`,
+	)
 )
 
 func prose(t *testing.T, path string) string {
@@ -37,12 +42,13 @@ func anchors(page string) (all []string) {
 func TestManualHasNoBrokenLinksOrOrphans(t *testing.T) {
 	var pages []string
 	for _, pattern := range []string{
-		"README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "docs/*.md", "docs/*/*.md",
+		"*.md", "docs/*.md", "docs/*/*.md", "contributing/*.md", "contributing/*/*.md", "examples/README.md",
+		"python/README.md",
 	} {
 		found, _ := filepath.Glob(pattern)
 		pages = append(pages, found...)
 	}
-	linked := map[string]bool{"README.md": true}
+	linked := map[string]bool{"README.md": true, "examples/README.md": true, "python/README.md": true}
 	for _, page := range pages {
 		for _, m := range markdownLink.FindAllStringSubmatch(prose(t, page), -1) {
 			target := page
@@ -60,7 +66,7 @@ func TestManualHasNoBrokenLinksOrOrphans(t *testing.T) {
 		}
 	}
 	for _, page := range pages {
-		if !linked[page] && filepath.Dir(page) != "docs/adr" {
+		if !linked[page] && filepath.Dir(page) != "contributing/adr" {
 			t.Errorf("no page links to %s", page)
 		}
 	}
@@ -68,7 +74,7 @@ func TestManualHasNoBrokenLinksOrOrphans(t *testing.T) {
 
 func TestIndexListsEveryPage(t *testing.T) {
 	index := prose(t, "docs/README.md")
-	for _, dir := range []string{"docs", "docs/recipes", "docs/reference", "docs/testing"} {
+	for _, dir := range []string{"docs", "docs/recipes", "docs/reference"} {
 		pages, _ := filepath.Glob(dir + "/*.md")
 		for _, page := range pages {
 			name := strings.TrimPrefix(page, "docs/")
@@ -77,4 +83,56 @@ func TestIndexListsEveryPage(t *testing.T) {
 			}
 		}
 	}
+}
+
+// TestSourcesNameExistingPages checks the pages and anchors in messages, alerts, units and comments.
+func TestSourcesNameExistingPages(t *testing.T) {
+	named := 0
+	for _, path := range sourceFiles(t) {
+		source, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, m := range namedPage.FindAllStringSubmatch(string(source), -1) {
+			named++
+			page, anchor := m[1], m[2]
+			pattern := page
+			if strings.HasPrefix(page, "contributing/adr/") {
+				pattern += "*" // a record may be named by its number alone
+			}
+			if found, _ := filepath.Glob(pattern); len(found) == 0 {
+				t.Errorf("%s names %s, which does not exist", path, page)
+			} else if anchor != "" && !slices.Contains(anchors(prose(t, page)), anchor) {
+				t.Errorf("%s: %s has no heading #%s", path, page, anchor)
+			}
+		}
+	}
+	if named == 0 {
+		t.Error("no source file names a page")
+	}
+}
+
+// sourceFiles returns the files that may name a page. The recorded releases in testdata name theirs.
+func sourceFiles(t *testing.T) (all []string) {
+	t.Helper()
+	skipped := []string{".git", ".venv", "bin", "dist", "node_modules", "testdata"}
+	extensions := []string{
+		"", ".go", ".html", ".js", ".json", ".mk", ".proto", ".py", ".sample", ".service", ".sh", ".tpl", ".txt",
+		".yaml",
+	}
+	err := filepath.WalkDir(".", func(path string, entry fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case entry.IsDir() && slices.Contains(skipped, entry.Name()):
+			return filepath.SkipDir
+		case entry.Type().IsRegular() && slices.Contains(extensions, filepath.Ext(path)):
+			all = append(all, path)
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return all
 }

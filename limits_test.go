@@ -31,7 +31,7 @@ func TestTableOfLimitsMatchesTheCode(t *testing.T) {
 		switch {
 		case slices.Contains(internalLimits, l.name):
 		case len(cells) == 0:
-			t.Errorf("%s: the table of limits in docs/performance.md has no row for %q", l.where, l.name)
+			t.Errorf("%s: the table of limits in docs/reference/limits.md has no row for %q", l.where, l.name)
 		case l.maximum != 0 && !slices.ContainsFunc(cells, l.statedBy):
 			t.Errorf("%s: %q is %d, but the table of limits says %q", l.where, l.name, l.maximum, cells)
 		}
@@ -46,11 +46,9 @@ func TestTableOfLimitsMatchesTheCode(t *testing.T) {
 // documentedLimits returns, for each name, the second cells of its rows.
 func documentedLimits(t *testing.T) map[string][]string {
 	t.Helper()
-	_, section, _ := strings.Cut(prose(t, "docs/performance.md"), "\n## Limits\n")
-	section, _, _ = strings.Cut(section, "\n## ")
 	limits := map[string][]string{}
 	prefix := ""
-	for line := range strings.Lines(section) {
+	for line := range strings.Lines(prose(t, "docs/reference/limits.md")) {
 		cells := strings.Split(line, "|")
 		if len(cells) < 4 {
 			continue

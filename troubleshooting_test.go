@@ -17,6 +17,8 @@ import (
 	"github.com/hastate/hastate/internal/status/problem"
 )
 
+const problemCodesHeading = "\n## Problem codes\n"
+
 var (
 	firstCell = regexp.MustCompile(`(?m)^\|[^|]*`)
 	codeSpan  = regexp.MustCompile("`([^`]+)`")
@@ -27,6 +29,7 @@ var (
 func TestTroubleshootingQuotesRealMessages(t *testing.T) {
 	messages := productStrings(t)
 	_, tables, _ := strings.Cut(prose(t, "docs/troubleshooting.md"), "\n## ")
+	tables, _, _ = strings.Cut(tables, problemCodesHeading)
 	quotes := codeSpan.FindAllStringSubmatch(strings.Join(firstCell.FindAllString(tables, -1), "\n"), -1)
 	if len(quotes) == 0 {
 		t.Fatal("the page quotes no message")
@@ -40,7 +43,7 @@ func TestTroubleshootingQuotesRealMessages(t *testing.T) {
 }
 
 func TestTroubleshootingHasEachProblemCode(t *testing.T) {
-	_, tables, _ := strings.Cut(prose(t, "docs/reference/problems.md"), "\n## ")
+	_, tables, _ := strings.Cut(prose(t, "docs/troubleshooting.md"), problemCodesHeading)
 	var documented []problem.Code
 	for _, cell := range codeSpan.FindAllStringSubmatch(strings.Join(firstCell.FindAllString(tables, -1), "\n"), -1) {
 		documented = append(documented, problem.Code(cell[1]))

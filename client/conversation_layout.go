@@ -12,7 +12,7 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// The stored layout of a conversation, which docs/reference/conversation-layout.md specifies and
+// The stored layout of a conversation, which contributing/design/conversation-layout.md specifies and
 // the Python package shares.
 const (
 	layoutVersion = 1

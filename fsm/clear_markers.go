@@ -5,7 +5,7 @@ package fsm
 import "strings"
 
 // ClearMarkerPrefix starts the ID of a session that marks an unfinished clear of a conversation.
-// See docs/reference/conversation-layout.md.
+// See contributing/design/conversation-layout.md.
 const ClearMarkerPrefix = "conv-clear/"
 
 // HasClearMarkers reports whether any group has a session whose ID starts with ClearMarkerPrefix.

@@ -18,7 +18,7 @@ import (
 // journal is what is known of the blocks of sessions in the state file. There the sessions stand in
 // the order in which they were written, many in a block, and the newest record of a key counts:
 // sessions are many, and are written in no order, so that under their keys each of them
-// would cost a page of its own (docs/adr/0009). One that was deleted leaves a record without
+// would cost a page of its own (contributing/adr/0009). One that was deleted leaves a record without
 // a value. What does not count any more is removed from the oldest end: see
 // journalWriter.clean. Where each session is, the index knows.
 type journal struct {

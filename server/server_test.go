@@ -381,7 +381,7 @@ func TestImportsNoRaftOrStorage(t *testing.T) {
 }
 
 func TestManualShowsTheExample(t *testing.T) {
-	page, err := os.ReadFile("../docs/go-server.md")
+	page, err := os.ReadFile("../docs/go.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -391,6 +391,6 @@ func TestManualShowsTheExample(t *testing.T) {
 	}
 	_, code, _ := strings.Cut(string(example), "package main")
 	if !strings.Contains(string(page), code) {
-		t.Error("the program in docs/go-server.md differs from examples/notes")
+		t.Error("the program in docs/go.md differs from examples/notes")
 	}
 }

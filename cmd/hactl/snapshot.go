@@ -39,7 +39,7 @@ func (a *app) snapshotCmd() *cobra.Command {
 After a permanent loss of quorum, use 'hactl recover', which needs no archive. Only a
 cluster at feature level 1 must be rebuilt from one: save each survivor with --local, pick the
 highest TERM and then INDEX in 'hactl snapshot inspect', and start a new cluster with
-'hanode run --restore-from FILE'. docs/recovery.md has the steps.`,
+'hanode run --restore-from FILE'.`,
 		RunE: func(cmd *cobra.Command, args []string) error { return a.saveSnapshot(cmd, args[0], local) },
 	}
 	save.Flags().BoolVar(&local, "local", false, "save the state of one node without a quorum; it may be stale")

@@ -1,7 +1,7 @@
 # llama.cpp and the hanode that keeps it available, in one container on each of three hosts.
 #
 # hanode starts the server, watches it, and restarts it if it fails: from another container it could not. Put the
-# static hanode (see docs/deployment.md) beside this file, certificates and api-keys into ./tls, the models into ./models, and
+# static hanode (see docs/reference/hosts.md) beside this file, certificates and api-keys into ./tls, the models into ./models, and
 # the settings of the host into .env (see ../node.env.sample), then: docker compose up -d
 #
 # Clients ask port 8080 of any host: the gate there forwards to a ready server. The server itself listens on this host only.

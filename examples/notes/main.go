@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Notes is a small server whose sessions continue on a standby. See docs/go-server.md.
+// Notes is a small server whose sessions continue on a standby. See docs/go.md.
 //
 //nolint:forbidigo // main exits with log.Fatal
 package main

@@ -304,7 +304,7 @@ func TestOver_AfterTheRounds(t *testing.T) {
 
 // TestDocs_Report: what a run ends with is explained, field by field.
 func TestDocs_Report(t *testing.T) {
-	doc, err := os.ReadFile("../../docs/testing/chaos.md")
+	doc, err := os.ReadFile("../../contributing/testing/chaos.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -314,7 +314,7 @@ func TestDocs_Report(t *testing.T) {
 		for i := range of.NumField() {
 			name, _, _ := strings.Cut(of.Field(i).Tag.Get("json"), ",")
 			if name != "" && !strings.Contains(string(doc), "`"+name+"`") {
-				t.Errorf("docs/testing/chaos.md does not tell of %s", name)
+				t.Errorf("contributing/testing/chaos.md does not tell of %s", name)
 			}
 		}
 	}
@@ -322,13 +322,13 @@ func TestDocs_Report(t *testing.T) {
 
 // TestDocs_Checks: every check is explained.
 func TestDocs_Checks(t *testing.T) {
-	doc, err := os.ReadFile("../../docs/testing/chaos.md")
+	doc, err := os.ReadFile("../../contributing/testing/chaos.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range checks {
 		if !strings.Contains(string(doc), "| `"+name+"` |") {
-			t.Errorf("docs/testing/chaos.md does not tell of the check %s", name)
+			t.Errorf("contributing/testing/chaos.md does not tell of the check %s", name)
 		}
 	}
 }

@@ -15,7 +15,7 @@ import (
 
 // lostDiskBehind leaves an emptied voter alone with those that are behind. Together
 // they are a majority, none of which has what was acknowledged last: they must not
-// take it for one (docs/adr/0004). The others come back before the emptied voter is
+// take it for one (contributing/adr/0004). The others come back before the emptied voter is
 // replaced, so that no more than one disk is ever lost.
 func lostDiskBehind(ctx context.Context, s *stage, d *draw) (broken, error) {
 	shuffled := d.shuffled(s)

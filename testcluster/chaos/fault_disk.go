@@ -255,7 +255,7 @@ func diskFull(ctx context.Context, s *stage, d *draw) (broken, error) {
 }
 
 // lostDisk brings a voter back that knows nothing of what it has acknowledged
-// (docs/adr/0004). Until it is replaced the others are a majority without it.
+// (contributing/adr/0004). Until it is replaced the others are a majority without it.
 func lostDisk(ctx context.Context, s *stage, d *draw) (broken, error) {
 	h, who := d.target(ctx, s)
 	b := broken{

@@ -26,7 +26,7 @@ import (
 	"github.com/hastate/hastate/internal/testutil/chaos/serving"
 )
 
-// checks are the names that a violation can have: docs/testing/chaos.md says what they mean.
+// checks are the names that a violation can have: contributing/testing/chaos.md says what they mean.
 var checks = []string{
 	mutant.Linearizability, mutant.OnePrimary, mutant.ExactlyOnce, mutant.Watch, mutant.Convergence, mutant.Promotion,
 	mutant.History, mutant.SameState,

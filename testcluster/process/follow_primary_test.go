@@ -22,7 +22,7 @@ func TestClientsFollowPrimary(t *testing.T) {
 		t.Skip("it needs Node.js and grpcurl: use make test-follow")
 	}
 	dir := memdir.New(t)
-	for _, block := range recipeBlock.FindAllStringSubmatch(read(t, "../../docs/follow-primary.md"), -1) {
+	for _, block := range recipeBlock.FindAllStringSubmatch(manualSection(t, "http-api.md", "gRPC"), -1) {
 		shareFile(t, dir, block[1], []byte(block[3]))
 	}
 	path := []string{

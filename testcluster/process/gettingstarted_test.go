@@ -19,6 +19,17 @@ import (
 
 var shellBlock = regexp.MustCompile("(?ms)^```sh\n(.*?)^```$")
 
+// manualSection returns the text below a second-level heading of a page.
+func manualSection(t *testing.T, page, title string) string {
+	t.Helper()
+	_, section, found := strings.Cut(read(t, "../../docs/"+page), "\n## "+title+"\n")
+	if !found {
+		t.Fatalf("%s has no section %q", page, title)
+	}
+	section, _, _ = strings.Cut(section, "\n## ")
+	return section
+}
+
 // shellSections returns the sh blocks of each section of some pages that has any, and its title.
 func shellSections(t *testing.T, pages ...string) (titles []string, sections [][]string) {
 	t.Helper()
@@ -33,7 +44,9 @@ func shellSections(t *testing.T, pages ...string) (titles []string, sections [][
 				blocks = append(blocks, match[1])
 			}
 			title, _, _ := strings.Cut(section, "\n")
-			if len(blocks) > 0 && title != "A secure cluster" { // which has its own test
+			// The first of these has its own test, and the second does not run on one machine.
+			runsHere := title != "A secure cluster" && title != "Real hosts"
+			if len(blocks) > 0 && runsHere {
 				titles = append(titles, title)
 				sections = append(sections, blocks)
 			}
@@ -42,11 +55,11 @@ func shellSections(t *testing.T, pages ...string) (titles []string, sections [][
 	return titles, sections
 }
 
-// TestGettingStarted runs the sh blocks of Getting started and Manual setup. The first section builds,
-// the second runs a fleet, and the third defines what each later one needs.
+// TestGettingStarted runs the sh blocks of Getting started and Without a fleet. The first section
+// builds, the second runs a fleet, and the third defines what each later one needs.
 func TestGettingStarted(t *testing.T) {
 	program(t, "curl", "apt install curl")
-	titles, sections := shellSections(t, "getting-started.md", "manual-setup.md")
+	titles, sections := shellSections(t, "getting-started.md", "deployment.md")
 	if len(sections) < 6 {
 		t.Fatalf("sections with commands: %q, want the setup, the fleet, the functions and at least three more", titles)
 	}

@@ -45,12 +45,8 @@ const httpAPICluster = `
 func TestHTTPAPIWithCurl(t *testing.T) {
 	t.Parallel()
 	program(t, "curl", "apt install curl")
-	page, err := os.ReadFile("../../docs/http-api.md")
-	if err != nil {
-		t.Fatal(err)
-	}
 	script := "cd '" + memdir.New(t) + "'" + httpAPICluster
-	for _, block := range shellBlock.FindAllStringSubmatch(string(page), -1) {
+	for _, block := range shellBlock.FindAllStringSubmatch(manualSection(t, "http-api.md", "JSON over HTTP"), -1) {
 		script += block[1]
 	}
 	script += `curl -fsS --retry 5 "$(grep -oP '"gates": *\["\K[^"]+' primary.json)/v1/models"

@@ -236,7 +236,7 @@ func (mc matrixCase) problems(settings, fault string, c cell) (problems []string
 type exceptions [][]string
 
 func readExceptions(t *testing.T, server string) (rows exceptions) {
-	page, err := os.ReadFile("../../docs/testing/real-servers.md")
+	page, err := os.ReadFile("../../contributing/testing/real-servers.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -140,7 +140,7 @@ func TestProduction_MaintenanceRollingReboot(t *testing.T) {
 	load := s.appLoad()
 
 	// The command of the manual.
-	page, err := os.ReadFile("../../docs/maintenance.md")
+	page, err := os.ReadFile("../../docs/operations.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -14,13 +14,14 @@ import (
 	"time"
 )
 
-// productionPage has the sh blocks of docs/production.md.
+// productionPage has the sh blocks of docs/production.md that lead to a fleet with one address.
 type productionPage struct{ configure, install, drill, connect string }
 
 func readProductionPage(t *testing.T) productionPage {
 	var blocks []string
 	commands := 0
-	for _, m := range shellBlock.FindAllStringSubmatch(read(t, "../../docs/production.md"), -1) {
+	sections := manualSection(t, "production.md", "Install") + manualSection(t, "production.md", "One address")
+	for _, m := range shellBlock.FindAllStringSubmatch(sections, -1) {
 		blocks = append(blocks, m[1])
 		commands += strings.Count(m[1], "\n") - strings.Count(m[1], "\\\n") + strings.Count(m[1], "&&")
 	}
@@ -28,10 +29,10 @@ func readProductionPage(t *testing.T) productionPage {
 		t.Fatalf("want at most 4 commands, in 4 blocks: %q", blocks)
 	}
 	return productionPage{
-		blocks[0],
-		strings.Replace(blocks[1], " apply ", " apply --yes ", 1),
-		strings.Replace(blocks[2], " drill ", " drill --yes ", 1),
-		blocks[3],
+		install:   strings.Replace(blocks[0], " apply ", " apply --yes ", 1),
+		configure: blocks[1],
+		drill:     strings.Replace(blocks[2], " drill ", " drill --yes ", 1),
+		connect:   blocks[3],
 	}
 }
 

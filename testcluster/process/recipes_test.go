@@ -273,13 +273,13 @@ func pythonPrefix(t *testing.T) string {
 
 // TestTryIt_Python and TestTryIt_Go follow the pages that run a recipe's program on one machine.
 func TestTryIt_Python(t *testing.T) {
-	r := trySection(t, "own-server.md")
+	r := parseRecipe(t, manualSection(t, "model-servers.md", "Your own server"))
 	r.check(t, followLocally(t, memdir.New(t), `PATH=$PATH:$VENV/bin`+"\n"+r.script, "VENV="+pythonPrefix(t)))
 }
 
 // TestTryIt_PythonServer also freezes the primary, which must not write or respond when it wakes.
 func TestTryIt_PythonServer(t *testing.T) {
-	r := trySection(t, "python-server.md")
+	r := parseRecipe(t, manualSection(t, "python.md", "Try it"))
 	r.output = append(r.output, `["one","two","three","four"]`, "the frozen primary has not written")
 	script := "PATH=$PATH:$VENV/bin\n" + r.script + read(t, "testdata/freeze_notes.sh")
 	r.check(t, followLocally(t, memdir.New(t), script, "VENV="+pythonPrefix(t), "PYTHONPATH="+pythonSource(t)))
@@ -295,7 +295,7 @@ func pythonSource(t *testing.T) string {
 }
 
 func TestTryIt_Go(t *testing.T) {
-	r := trySection(t, "go-server.md")
+	r := parseRecipe(t, manualSection(t, "go.md", "Try it"))
 	dir := t.TempDir()
 
 	// Only the build may need the network.
@@ -322,12 +322,6 @@ func TestTryIt_Rehearsal(t *testing.T) {
 		"hanode gate prod/app-gate", "hactl up --dir prod",
 	).Replace(read(t, "../../docs/recipes/two-gpu-hosts.md")))
 	r.check(t, followLocally(t, dir, r.script, "LLAMA_ARG_THREADS=1"))
-}
-
-func trySection(t *testing.T, page string) recipe {
-	_, section, _ := strings.Cut(read(t, "../../docs/"+page), "\n## Try it\n")
-	section, _, _ = strings.Cut(section, "\n## ")
-	return parseRecipe(t, section)
 }
 
 // followLocally runs a page's script in dir. The pages use fixed ports, so it gets its own network.

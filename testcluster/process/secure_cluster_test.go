@@ -17,12 +17,7 @@ import (
 // TestManualSetup_SecureCluster runs the manual's commands for a cluster with mutual TLS.
 func TestManualSetup_SecureCluster(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../../docs/manual-setup.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, section, _ := strings.Cut(string(page), "\n## A secure cluster\n")
-	block := shellBlock.FindStringSubmatch(section)
+	block := shellBlock.FindStringSubmatch(manualSection(t, "deployment.md", "A secure cluster"))
 	if block == nil {
 		t.Fatal("the page has no commands under \"A secure cluster\"")
 	}

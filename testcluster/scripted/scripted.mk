@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# The Makefile's targets for the tests with real vLLM and SGLang. See docs/testing/real-servers.md.
+# The Makefile's targets for the tests with real vLLM and SGLang. See contributing/testing/real-servers.md.
 
 SCRIPTED := testcluster/scripted
 .PHONY: test-vllm test-sglang test-applications test-weights test-weights-sample lint-scripted

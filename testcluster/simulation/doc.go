@@ -8,5 +8,5 @@
 // the figures of both go into a scorecard. The health checks and the decision to restart a server are
 // the real ones. Raft is not run: the gates follow a model of the cluster's decisions.
 //
-// See docs/testing/simulation.md.
+// See contributing/testing/simulation.md.
 package simulation

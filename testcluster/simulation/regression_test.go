@@ -17,7 +17,7 @@ const (
 	scorecardFile   = "testdata/scorecard.md"
 	scorecardHeader = `# Scorecard
 
-Written by "make scorecard UPDATE=1", and explained in docs/testing/simulation.md. Less is better. Times are in seconds.
+Written by "make scorecard UPDATE=1", and explained in contributing/testing/simulation.md. Less is better. Times are in seconds.
 A bold line is a broken invariant, with the number of seeds that break it.
 `
 )

@@ -4,5 +4,5 @@
 //
 // A gate runs in front of a relay, which replays a server's stream up to an event and drops the
 // connection. The real server then continues for a few tokens. Without flags, the tests use
-// recordings of the hard cuts. See docs/testing/real-servers.md.
+// recordings of the hard cuts. See contributing/testing/real-servers.md.
 package weights

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# The Makefile's targets for the fleet of different real servers. See docs/testing/real-servers.md.
+# The Makefile's targets for the fleet of different real servers. See contributing/testing/real-servers.md.
 
 WORKLOADS := testcluster/workloads
 .PHONY: test-workloads test-workloads-sample test-workloads-upgrade

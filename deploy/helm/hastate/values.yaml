@@ -159,7 +159,7 @@ podDisruptionBudget:
 serviceAccount:
   annotations: {}
 
-# Scheduled backups (docs/backups.md). Set either s3.url or existingClaim.
+# Scheduled backups (docs/recovery.md). Set either s3.url or existingClaim.
 backup:
   enabled: false
   every: 1h

@@ -20,7 +20,7 @@ import (
 const sysmonSlack, defaultSlack = "1000000\n", "50000\n"
 
 // ThrottleSysmon lets the kernel wake the Go runtime's monitor thread up to 1 ms late, until stop
-// is called. That thread otherwise polls every 20 µs during system calls (docs/adr/0014). It does
+// is called. That thread otherwise polls every 20 µs during system calls (contributing/adr/0014). It does
 // nothing without CAP_SYS_NICE.
 func ThrottleSysmon() (stop func()) {
 	// The runtime starts sysmon before any other thread.

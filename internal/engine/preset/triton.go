@@ -14,7 +14,7 @@ import (
 // its own.
 //
 // Written against the sources of 2026 (releases 25 and 26) of triton-inference-server/server
-// (http_server.cc, docs/user_guide/metrics.md) and core (server.cc, model_repository_manager).
+// (http_server.cc, its guide to metrics) and core (server.cc, model_repository_manager).
 //
 // Its traps:
 //   - It has stayed ready after an error of the accelerator; newer releases look at the backends,

@@ -14,7 +14,7 @@ import (
 )
 
 // A fleet starts with one CA, and each host has a copy of ca.pem. Once it has had a second CA, this
-// file derives the hosts' ca.pem. docs/adr/0034-the-hosts-keep-the-directory.md has the reasons.
+// file derives the hosts' ca.pem. contributing/adr/0034-the-hosts-keep-the-directory.md has the reasons.
 //
 //   - ca.pem in the directory has the CAs that clients trust. ca.key signs clients' certificates.
 //   - former-ca.key, if it exists, signs the nodes' certificates, because applications trust only its CA.

@@ -19,7 +19,7 @@ import (
 //     of vLLM and SGLang cannot start inside a call, so they generate raw text.
 //  2. The server gets that call whole, and ends the response or makes further calls.
 //
-// See docs/adr/0036-tool-calls-are-continued.md.
+// See contributing/adr/0036-tool-calls-are-continued.md.
 
 var (
 	unverifiedCalls = &Obstacle{

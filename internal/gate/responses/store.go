@@ -4,7 +4,7 @@
 // servers need none.
 //
 // A chain of responses is a thread: one conversation with a record for each response. A response ID
-// names its thread. docs/reference/conversation-layout.md specifies the layout.
+// names its thread. contributing/design/conversation-layout.md specifies the layout.
 package responses
 
 import (

@@ -15,7 +15,7 @@ import (
 // The next server tokenizes the output again. It arrives at the first server's tokens if the text
 // ends where a token ended, and not in white space, which tokenizers split by what follows. So
 // events wait until the output has reached such a place: a cut point. See
-// docs/adr/0020-continue-from-text.md.
+// contributing/adr/0020-continue-from-text.md.
 
 const (
 	// maxTail is how many events with output wait for a cut point at most.

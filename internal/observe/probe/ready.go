@@ -11,7 +11,7 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// probeReady answers whether this node can serve the API. docs/deployment.md lists the parameters.
+// probeReady answers whether this node can serve the API. docs/reference/hosts.md has its parameters.
 func (s *Server) probeReady(w http.ResponseWriter, r *http.Request) {
 	query := r.URL.Query()
 	p := s.newProbe()

@@ -4,7 +4,7 @@
 //
 // Each spare is the instance of its own node, and decides for itself from what the other nodes
 // report. Locks on the host keep the spares of one GPU apart, so a wrong or late decision costs
-// only time. See docs/spares.md and docs/adr/0022-spares-decide-for-themselves.md.
+// only time. See docs/spares.md and contributing/adr/0022-spares-decide-for-themselves.md.
 //
 // # From a loss to a server
 //

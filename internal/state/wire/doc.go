@@ -2,7 +2,7 @@
 
 // Package wire encodes and decodes, without reflection, the few messages that every write and read
 // of a session consists of. Each node goes through them several times for one write
-// (docs/adr/0015).
+// (contributing/adr/0015).
 //
 // It has no format of its own. It gives what the protobuf library gives, byte for byte and field
 // for field, and leaves to that whatever is unusual: maps, other commands, fields of newer

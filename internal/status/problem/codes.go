@@ -9,7 +9,7 @@ import (
 )
 
 // Code is a stable name for a kind of problem. Scripts and alerts depend on it, so it never changes.
-// docs/reference/problems.md explains each.
+// docs/troubleshooting.md explains each.
 type Code string
 
 // The hosts, their disks and the network.

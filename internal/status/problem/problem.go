@@ -7,7 +7,7 @@
 //  1. Give it a Code and a row in the catalog in codes.go. The row names the problems that it can be
 //     a consequence of.
 //
-//  2. Add an entry for the code to docs/reference/problems.md. A test keeps the two in step.
+//  2. Add an entry for the code to docs/troubleshooting.md. A test keeps the two in step.
 //
 //  3. Return it from node.problems if one node observes it, or add it in api.Services.problems if it
 //     follows from the cluster's state:

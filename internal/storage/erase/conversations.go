@@ -14,7 +14,7 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// docs/reference/conversation-layout.md specifies these names.
+// contributing/design/conversation-layout.md specifies these names.
 const (
 	clearPrefix, clearValue = fsm.ClearMarkerPrefix, "hastate: cleared conversation"
 	chunkPrefix             = "conv-data/"

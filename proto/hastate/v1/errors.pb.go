@@ -259,7 +259,7 @@ func (x *Compacted) GetNewestRevision() uint64 {
 // Code RESOURCE_EXHAUSTED or INVALID_ARGUMENT.
 type LimitExceeded struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Name of the limit, for example "bytes of a batch". docs/performance.md lists them.
+	// Name of the limit, for example "bytes of a batch". docs/reference/limits.md lists them.
 	Limit         string `protobuf:"bytes,1,opt,name=limit,proto3" json:"limit,omitempty"`
 	Maximum       uint64 `protobuf:"varint,2,opt,name=maximum,proto3" json:"maximum,omitempty"`
 	Actual        uint64 `protobuf:"varint,3,opt,name=actual,proto3" json:"actual,omitempty"`

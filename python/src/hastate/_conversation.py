@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Conversations: lists of items on top of sessions.
 
-docs/reference/conversation-layout.md specifies the layout, which Go shares.
+contributing/design/conversation-layout.md specifies the layout, which Go shares.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # shellcheck shell=bash
-# Continues "Try it" of python-server.md: the primary and its node freeze, with a request waiting in the server's socket.
+# Continues "Try it" of python.md: the primary and its node freeze, with a request waiting in the server's socket.
 
 auth="Authorization: Bearer $(cat demo/client-key)"
 primary() { hactl --context demo primary notes | awk -v column="$1" 'NR == 2 && /serving/ { print $column }'; }

@@ -39,20 +39,20 @@ var checks = []string{
 }
 
 func TestChaosDoc_ListsEveryMutant(t *testing.T) {
-	doc, err := os.ReadFile(filepath.Join(root(t), "docs", "testing", "chaos.md"))
+	doc, err := os.ReadFile(filepath.Join(root(t), "contributing", "testing", "chaos.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, m := range List() {
 		if !strings.Contains(string(doc), "| "+m.Guarantee+" | "+m.Name+" |") {
-			t.Errorf("docs/testing/chaos.md does not list %s under %s", m.Name, m.Guarantee)
+			t.Errorf("contributing/testing/chaos.md does not list %s under %s", m.Name, m.Guarantee)
 		}
 	}
 }
 
 // TestGuaranteesDoc: every test that the guarantees rest on exists.
 func TestGuaranteesDoc(t *testing.T) {
-	doc, err := os.ReadFile(filepath.Join(root(t), "docs", "guarantees.md"))
+	doc, err := os.ReadFile(filepath.Join(root(t), "contributing", "testing", "guarantees.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -72,7 +72,7 @@ func TestGuaranteesDoc(t *testing.T) {
 	}
 	for _, name := range regexp.MustCompile("`(Test\\w+)`").FindAllSubmatch(doc, -1) {
 		if !exists[string(name[1])] {
-			t.Errorf("docs/guarantees.md: there is no test %s", name[1])
+			t.Errorf("contributing/testing/guarantees.md: there is no test %s", name[1])
 		}
 	}
 }

@@ -158,8 +158,10 @@ def add_yaml(name: str, text: str) -> None:
             add_node(name, text)
         case 0, "args":
             add_manifest(text)
-        case 0, "rule_files" | "model_list":
-            pass  # files of Prometheus and LiteLLM
+        case 0, "rule_files" | "model_list" | "name":
+            pass  # files of Prometheus, LiteLLM and GitHub
+        case 0, "routes" | "groups" | "workers":
+            pass  # examples that list every key of a setting, whose names the golden files record
         case _:
             sys.exit(f"{name}: a block of YAML starts with the unknown key {first_key[2]}")
 
