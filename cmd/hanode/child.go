@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"net"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -157,7 +158,7 @@ func openServer(o config.Options, log *slog.Logger, cfg child.Config) (*server, 
 	if err != nil {
 		return nil, fmt.Errorf("resolve the data directory: %w", err)
 	}
-	s := &server{log: log, check: child.NewStartCheck(o.CheckCommand(), o.DataDir, log)}
+	s := &server{log: log, check: newStartCheck(o, log)}
 	to := io.Writer(os.Stderr)
 	_, program := child.Unwrap(c.Command)
 	prefix := filepath.Base(program[0]) + ": "
@@ -179,6 +180,7 @@ func openServer(o config.Options, log *slog.Logger, cfg child.Config) (*server, 
 	cfg.StartTimeout = c.StartTimeout
 	cfg.StopTimeout = c.StopTimeout
 	cfg.SpareGPUs = c.SpareGPUs
+	cfg.RankHosts = rankHosts(o)
 	cfg.Withheld = o.SecretVariables()
 	cfg.Check = s.check
 	cfg.Output = child.Lines(s.output, prefix)
@@ -193,6 +195,25 @@ func openServer(o config.Options, log *slog.Logger, cfg child.Config) (*server, 
 		return nil, errors.Join(err, s.close())
 	}
 	return s, nil
+}
+
+// newStartCheck returns the server's check, or nil.
+func newStartCheck(o config.Options, log *slog.Logger) *child.StartCheck {
+	command, mayLackGPU := o.CheckCommand()
+	if mayLackGPU {
+		return child.NewGPUCheck(command, o.DataDir, log)
+	}
+	return child.NewStartCheck(command, o.DataDir, log)
+}
+
+// rankHosts returns child.Config.RankHosts.
+func rankHosts(o config.Options) (hosts []string) {
+	for _, address := range append([]string{cmp.Or(o.Advertise, o.Listen)}, o.Join...) {
+		if host, _, err := net.SplitHostPort(address); err == nil {
+			hosts = append(hosts, host)
+		}
+	}
+	return hosts
 }
 
 // checkContainer logs or returns what is wrong with a command that starts a container.

@@ -59,6 +59,9 @@ type Config struct {
 	Workers []Worker
 	// Head makes it one of those workers.
 	Head Head
+	// RankHosts are this host and others of its cluster. A rank's network interface is the one that
+	// leads to the first of them.
+	RankHosts []string
 	// HidesSleep is set if a new adapter could not tell that the server is asleep.
 	HidesSleep bool
 	// Crashes within Window are a crash loop: then the server is left alone for a Window.
@@ -318,6 +321,7 @@ func (c *Child) Run(ctx context.Context) error {
 			s.Phase = Gone
 			s.Reason = "the model server has not been started yet"
 		})
+		c.removeSharedMemory(c.cfg.Mark)
 	}
 	if c.IsWorker() {
 		c.work(ctx)

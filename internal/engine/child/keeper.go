@@ -102,6 +102,7 @@ func Keep(args []string) (code int, kept bool) {
 		k.report("failed", err)
 		return 1, true
 	}
+	containerOptions = append(containerOptions, chooseRankInterface(args[4:])...)
 	run, err := container.Parse(args[4:])
 	k.inContainer = run != nil
 	if k.inContainer {
@@ -133,9 +134,19 @@ func (k *keeper) keep(orders io.Reader, mark, nice, path string, argv []string) 
 			return fmt.Errorf("become the subreaper: %w", err)
 		}
 	}
+	var segments *shmWatcher
+	if !k.inContainer { // its shared memory is removed with it
+		var err error
+		segments, err = watchSharedMemory(mark)
+		k.reportUnwatched(err)
+	}
 	pid, err := k.start(mark, nice, path, argv)
 	if err != nil {
 		return err
+	}
+	if segments != nil {
+		go func() { k.reportUnwatched(segments.run(pid)) }()
+		defer segments.finish()
 	}
 	k.report("started", pid)
 	go k.obey(orders)
@@ -154,6 +165,13 @@ func (k *keeper) keep(orders io.Reader, mark, nice, path string, argv []string) 
 			k.report("ended", int(status))
 			go k.endAll()
 		}
+	}
+}
+
+// reportUnwatched reports why the server's shared memory is not recorded, unless err is nil.
+func (k *keeper) reportUnwatched(err error) {
+	if err != nil {
+		k.report("trouble", fmt.Errorf("a killed model server will leave its files in %s: %w", shmDir, err))
 	}
 }
 

@@ -94,7 +94,7 @@ func (c *Child) begin() (*life, error) {
 	defer func() { _ = theirOutput.Close() }()
 	cmd := exec.Command("/proc/self/exe") //nolint:gosec // it is this program
 	cmd.Args = append([]string{keeperName, c.cfg.Mark, strconv.Itoa(priority.Original()), path}, command...)
-	cmd.Env = environ
+	cmd.Env = append(environ, c.rankHostsEnviron()...)
 	cmd.ExtraFiles = c.gpus.passOn(theirOrders, theirReports)
 	// A Ctrl-C at the terminal is for the node.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
@@ -230,6 +230,9 @@ func (c *Child) supervise(ctx context.Context, l *life, outdated bool) (how *End
 		close(l.gone)
 	}
 	c.mu.Unlock()
+	if none {
+		c.removeSharedMemory(c.cfg.Mark)
+	}
 	return how, ordered, true
 }
 

@@ -25,7 +25,11 @@ import (
 // patience is for what takes milliseconds on an idle machine.
 const patience = 20 * time.Second
 
+// testShmVariable brings the tests' own shmDir to their keepers and servers.
+const testShmVariable = "TEST_SHM"
+
 func TestMain(m *testing.M) {
+	shmDir = os.Getenv(testShmVariable)
 	if code, kept := Keep(os.Args); kept {
 		if code != 0 {
 			panic("nothing was started")
@@ -38,7 +42,16 @@ func TestMain(m *testing.M) {
 		panic(err)
 	}
 	wait.SetParallel(8) // these tests mostly wait
-	goleak.VerifyTestMain(m)
+
+	var err error
+	shmDir, err = os.MkdirTemp("/dev/shm", "hastate-test-")
+	if err := errors.Join(err, os.Setenv(testShmVariable, shmDir)); err != nil {
+		panic(err)
+	}
+	goleak.VerifyTestMain(m, goleak.Cleanup(func(code int) {
+		_ = os.RemoveAll(shmDir)
+		os.Exit(code) //nolint:forbidigo // it is the tests' main
+	}))
 }
 
 // printed is what a server has printed.

@@ -39,10 +39,14 @@ func (a *attached) Acquire(ctx context.Context) error {
 	}
 	for _, mark := range crashed {
 		// Its own are left to Run, which may be about to start the server.
-		if mark != c.cfg.Mark && !c.clearMarked(ctx, mark) {
+		if mark == c.cfg.Mark {
+			continue
+		}
+		if !c.clearMarked(ctx, mark) {
 			c.gpus.unlock()
 			return fmt.Errorf("processes of %q are still on the GPU", mark)
 		}
+		c.removeSharedMemory(mark)
 	}
 	return c.gpus.sign(c.cfg.Mark)
 }

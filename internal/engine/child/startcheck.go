@@ -17,6 +17,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/hastate/hastate/internal/base/fsutil"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
 )
@@ -30,7 +31,9 @@ const (
 	// interval is the time between two checks, and failingInterval that after a failure.
 	interval, failingInterval = 5 * time.Minute, 30 * time.Second
 	// maxOutput is how much of the output is kept, and maxQuote how much of that is shown.
-	maxOutput, maxQuote = 4 << 10, 200
+	maxOutput, maxQuote = 64 << 10, 200
+	// gpuSeenFile is in the directory of a server whose host has shown that it has a GPU.
+	gpuSeenFile = "gpu-seen"
 )
 
 // firstProgram matches a script's first word after its plain assignments.
@@ -39,6 +42,8 @@ var firstProgram = regexp.MustCompile(`^\s*(?:\w+=[\w./:,-]*\s+)*(?:exec\s+)?([\
 // StartCheck is the check of one server. A nil one always passes.
 type StartCheck struct {
 	command []string
+	// mayLackGPU is set if nothing says that the host has a GPU.
+	mayLackGPU bool
 	// lockDir is locked by the command's processes. So no second one starts beside one that cannot
 	// be killed, even after a restart of the node.
 	lockDir string
@@ -61,6 +66,14 @@ func NewStartCheck(command []string, lockDir string, log *slog.Logger) *StartChe
 		command: command, lockDir: lockDir, timeout: StartCheckTimeout, log: log,
 		turn: make(chan struct{}, 1), due: make(chan struct{}, 1),
 	}
+}
+
+// NewGPUCheck is NewStartCheck for nvidia-smi on a host that may have that program, but no GPU. Until
+// it has passed there once, only a broken GPU or driver counts as a failure.
+func NewGPUCheck(command []string, lockDir string, log *slog.Logger) *StartCheck {
+	c := NewStartCheck(command, lockDir, log)
+	c.mayLackGPU = true
+	return c
 }
 
 // Failure says how the last check failed, or is empty.
@@ -107,7 +120,11 @@ func (c *StartCheck) Now(ctx context.Context) string {
 
 func (c *StartCheck) update(ctx context.Context) {
 	failure := ""
-	if err := c.execute(ctx); err != nil {
+	err := c.execute(ctx)
+	if c.mayLackGPU && !c.hasSeenGPU(err) {
+		err = nil
+	}
+	if err != nil {
 		failure = fmt.Sprintf("its check (%s) %v", c.name(), err)
 	}
 	if ctx.Err() != nil {
@@ -120,6 +137,18 @@ func (c *StartCheck) update(ctx context.Context) {
 		c.log.Info("the model server's check passes again")
 	}
 	c.failure.Store(&failure)
+}
+
+// hasSeenGPU reports whether this result or an earlier one shows that the host has a GPU.
+func (c *StartCheck) hasSeenGPU(result error) bool {
+	path := filepath.Join(c.lockDir, gpuSeenFile)
+	if fsutil.IsFile(path) {
+		return true
+	}
+	if result == nil {
+		_ = os.WriteFile(path, nil, 0o600) // the next check tries again
+	}
+	return result == nil || errors.As(result, new(gpuFaultError))
 }
 
 // name returns the check's program, which for a shell's script is the first that it runs. It leaves
@@ -144,7 +173,7 @@ func (c *StartCheck) execute(ctx context.Context) error {
 	}
 	defer func() { _ = lock.Close() }()
 
-	output := &head{}
+	output := &outputEnd{}
 	cmd := exec.Command(c.command[0], c.command[1:]...) //nolint:gosec // it is the operator's
 	cmd.Stdout = output
 	cmd.Stderr = output
@@ -164,11 +193,31 @@ func (c *StartCheck) execute(ctx context.Context) error {
 		return fmt.Errorf("has not finished within %v", c.timeout)
 	}
 	_ = syscall.Flock(int(lock.Fd()), syscall.LOCK_UN) // such a daemon has inherited the lock too
-	if err == nil || errors.Is(err, exec.ErrWaitDelay) {
-		return nil
+	if errors.Is(err, exec.ErrWaitDelay) {
+		err = nil
 	}
-	quote := input.Clean(strings.Join(strings.Fields(string(output.text)), " "), maxQuote)
-	return errors.New(strings.TrimSuffix(fmt.Sprintf("fails with %v: %s", err, quote), ": "))
+	if c.name() == NvidiaSMI {
+		return judgeNvidiaSMI(string(output.text), err)
+	}
+	if err != nil {
+		return failedCheck(err, string(output.text))
+	}
+	return nil
+}
+
+// failedCheck describes a command's exit, with the end of its output.
+func failedCheck(exit error, output string) error {
+	return errors.New(strings.TrimSuffix(fmt.Sprintf("fails with %v: %s", exit, quoteEnd(output)), ": "))
+}
+
+// quoteEnd returns the last words of a text, on one line.
+func quoteEnd(text string) string {
+	line := strings.Join(strings.Fields(text), " ")
+	if len(line) > maxQuote {
+		const ellipsis = "..."
+		line = ellipsis + strings.ToValidUTF8(line[len(line)-maxQuote+len(ellipsis):], "")
+	}
+	return input.Clean(line, maxQuote)
 }
 
 // lock waits until no process of an earlier check is left.
@@ -188,10 +237,11 @@ func (c *StartCheck) lock(ctx context.Context) (*os.File, error) {
 	return dir, nil
 }
 
-// head keeps the beginning of the output.
-type head struct{ text []byte }
+// outputEnd keeps the end of the output.
+type outputEnd struct{ text []byte }
 
-func (h *head) Write(p []byte) (int, error) {
-	h.text = append(h.text, p[:min(len(p), maxOutput-len(h.text))]...)
+func (o *outputEnd) Write(p []byte) (int, error) {
+	o.text = append(o.text, p...)
+	o.text = o.text[max(len(o.text)-maxOutput, 0):]
 	return len(p), nil
 }
