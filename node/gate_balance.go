@@ -83,15 +83,16 @@ func (n *Node) instanceStatus(group string) serverside.InstanceStatus {
 }
 
 // loadedModels returns serverside.Instance.LoadedModels.
-func (n *Node) loadedModels(in InstanceConfig) func() []string {
+func (n *Node) loadedModels(in InstanceConfig) func() ([]string, map[string]string) {
 	if !kinds.Of(in.Attach.Kind).Swaps(in.Attach.Model) {
 		return nil
 	}
-	return func() (names []string) {
-		for _, model := range n.holders[in.Group].Status().Status.Models {
+	return func() (names []string, variants map[string]string) {
+		status := n.holders[in.Group].Status().Status
+		for _, model := range status.Models {
 			names = append(names, model.GetName()+":"+model.GetVersion())
 		}
-		return names
+		return names, status.Variants
 	}
 }
 

@@ -80,7 +80,9 @@ type Status struct {
 	// whatever its state; else nil.
 	Started *pb.ModelRef
 	// Models are all models in memory, at most maxModels.
-	Models   []*pb.ModelRef
+	Models []*pb.ModelRef
+	// Variants is evidence.Memory.Variants, for a server that swaps its models. Do not modify it.
+	Variants map[string]string
 	InFlight uint32
 	Queued   uint32
 	// Steps grows with each unit of work; 0 for servers that do not count.

@@ -17,10 +17,19 @@ type sampler interface {
 	Sample(ctx context.Context, model string) (evidence.Sample, error)
 }
 
+// modelToSample returns the model that the next sample is for.
+func (w *watching) modelToSample() string {
+	if len(w.models) == 0 {
+		return w.tracker.ModelToSample()
+	}
+	return cmp.Or(w.cfg.Model, w.models[0].GetName())
+}
+
 // maySample reports whether the server can be asked for a sample now. That needs a gate, which sees
 // the answers of the clients.
 func (w *watching) maySample() bool {
-	enabled := w.cfg.Work != nil && kinds.Of(w.cfg.Kind).OpenAI && len(w.models) > 0
+	hasModel := len(w.models) > 0 || w.tracker.ModelToSample() != ""
+	enabled := w.cfg.Work != nil && kinds.Of(w.cfg.Kind).OpenAI && hasModel
 
 	// A server that may sleep without a sign of it would not survive a request. One with a fault has
 	// been restarted, and so is awake.
@@ -36,8 +45,8 @@ func (w *watching) sendSample(ctx context.Context) {
 	}
 
 	w.sampling = true
+	model := w.modelToSample()
 	w.tracker.SampleSent(time.Now())
-	model := cmp.Or(w.cfg.Model, w.models[0].GetName())
 	w.wg.Go(func() {
 		// It may wait in the server's queue, as the requests of clients do.
 		call, cancel := context.WithTimeout(ctx, w.limits.Prefill)

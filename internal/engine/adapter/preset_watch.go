@@ -15,6 +15,7 @@ import (
 
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/engine/evidence"
 	"github.com/hastate/hastate/internal/engine/preset"
 	"github.com/hastate/hastate/internal/engine/tracker"
 	"github.com/hastate/hastate/internal/status/condition"
@@ -180,7 +181,7 @@ func differs(a, b Status) bool {
 
 // swapper is a preset.Server that swaps its models, so that none of them is its Status.Model.
 type swapper interface {
-	InMemory() []*pb.ModelRef
+	InMemory() ([]*pb.ModelRef, evidence.Memory)
 }
 
 // status is what to report.
@@ -212,7 +213,9 @@ func (w *watching) status() Status {
 		st.Model = st.Models[0]
 	}
 	if server, ok := w.server.(swapper); ok && v.State == pb.InstanceState_INSTANCE_STATE_READY {
-		st.Models = modelsOf(server.InMemory())
+		models, memory := server.InMemory()
+		st.Models = modelsOf(models)
+		st.Variants = memory.Variants
 	}
 	return w.explainSleep(w.guard.mark(st))
 }
@@ -279,6 +282,10 @@ func (w *watching) lookOnce(ctx context.Context) {
 		}
 		if l.State == pb.InstanceState_INSTANCE_STATE_READY {
 			w.followModel()
+			if server, ok := w.server.(swapper); ok {
+				_, memory := server.InMemory()
+				w.tracker.Swaps(memory)
+			}
 		}
 	})
 }

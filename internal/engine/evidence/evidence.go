@@ -61,6 +61,10 @@ type Work struct {
 	// BadAnswers counts the server's latest answers that were all empty, one repeated token, a
 	// server error or a missing model. Good answers to requests from before the first wrong text are ignored.
 	BadAnswers int
+	// BadModel is the model in memory that gave the latest of those, at a server that swaps its models.
+	BadModel string
+	// AwaitsLoad is set while a request at such a server names a model that is not in memory.
+	AwaitsLoad bool
 	// LastFailed is set if the latest answer was a server error.
 	LastFailed bool
 	// Errors is about all of its requests, inference or not.
@@ -77,6 +81,16 @@ type Work struct {
 	// Replaceable reports whether another server of the group could take its requests. If it is
 	// nil, that is unknown.
 	Replaceable Condition
+}
+
+// Memory is what a server that swaps its models has in memory. The names lack the tag "latest".
+type Memory struct {
+	// Models have finished loading.
+	Models []string
+	// FellToCPU is one of them that was on a GPU before, if none is now. Otherwise it is "".
+	FellToCPU string
+	// Variants has the other models that one in memory serves without a load, with that one's name.
+	Variants map[string]string
 }
 
 // ErrorRun describes a run of requests of which at least 90% have failed. The zero value means that

@@ -89,6 +89,14 @@ func (s *sglang) Describe(ctx context.Context, _ []Description) ([]Description, 
 // ollamaBlob matches a file of weights in a Modelfile, and captures its digest.
 var ollamaBlob = regexp.MustCompile(`(?m)^(?:FROM|ADAPTER) .*sha256[-:]([0-9a-f]{64})$`)
 
+// blobsOf returns Description.Blobs for a Modelfile.
+func blobsOf(modelfile string) (blobs string) {
+	for _, match := range ollamaBlob.FindAllStringSubmatch(modelfile, -1) {
+		blobs += match[1]
+	}
+	return blobs
+}
+
 // Describe implements Describer.
 func (s *ollama) Describe(ctx context.Context, earlier []Description) (models []Description, _ error) {
 	tags, err := s.getJSON(ctx, "/api/tags")
@@ -98,7 +106,7 @@ func (s *ollama) Describe(ctx context.Context, earlier []Description) (models []
 	for _, tag := range tags.Get("models").Array() {
 		name := tag.Get("name").Str
 		model := Description{
-			Source: strings.TrimSuffix(name, ":latest"),
+			Source: untagged(name),
 			Digest: loaded{Digest: tag.Get("digest").Str}.ref().GetDigest(),
 		}
 		isLocal := model.Digest != "" && !tag.Get("remote_host").Exists()
@@ -125,9 +133,7 @@ func (s *ollama) show(ctx context.Context, name string, model *Description) erro
 	if err != nil {
 		return err
 	}
-	for _, match := range ollamaBlob.FindAllStringSubmatch(shown.Get("modelfile").Str, -1) {
-		model.Blobs += match[1]
-	}
+	model.Blobs = blobsOf(shown.Get("modelfile").Str)
 	if model.Blobs == "" {
 		return nil
 	}

@@ -90,7 +90,7 @@ var _ = register(&Preset{
 		server := &ollama{lacks: "Ollama", client: c, patience: loadPatience}
 		if err == nil && kinds.Of("ollama").Swaps(cfg.Model) {
 			server.cfg.Model = ""
-			return &swappingOllama{ollama: server}, nil
+			return &swappingOllama{ollama: server, runners: map[string]string{}, wasOnGPU: map[string]bool{}}, nil
 		}
 		return server, err
 	},
@@ -140,6 +140,9 @@ type loaded struct {
 	Digest  string    `json:"digest"`
 	Context int       `json:"context_length"`
 	Expires time.Time `json:"expires_at"`
+	// Size is all of its memory, and SizeVRAM the part on GPUs.
+	Size     int64 `json:"size"`
+	SizeVRAM int64 `json:"size_vram"`
 }
 
 // find finds a model by its name with the tag; the first without a name.
@@ -240,7 +243,7 @@ func (s *ollama) state(why string, models []loaded, listed int) Look {
 			why += ", which lists the model while it is still loading"
 		}
 		return seen(pb.InstanceState_INSTANCE_STATE_LIVE, found, "%s: %s is not in memory",
-			why, cmp.Or(strings.TrimSuffix(name, ":latest"), "a model"))
+			why, cmp.Or(untagged(name), "a model"))
 	}
 	return seen(pb.InstanceState_INSTANCE_STATE_READY, found, "%s: %d models in memory", why, len(found))
 }

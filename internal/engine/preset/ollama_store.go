@@ -9,8 +9,11 @@ import (
 
 // stored is a model that Ollama has pulled.
 type stored struct {
-	Name string
-	Size int64
+	Name   string
+	Digest string
+	Size   int64
+	// RemoteHost is set for a model that runs in Ollama's cloud.
+	RemoteHost string `json:"remote_host"`
 }
 
 // storeList is a cached list of pulled models.

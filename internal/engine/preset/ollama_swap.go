@@ -4,8 +4,12 @@ package preset
 
 import (
 	"context"
+	"slices"
+	"sync"
 	"sync/atomic"
+	"time"
 
+	"github.com/hastate/hastate/internal/engine/evidence"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -13,7 +17,19 @@ import (
 // memory says nothing about its health or its version, so only InMemory shows that.
 type swappingOllama struct {
 	*ollama
-	inMemory atomic.Pointer[[]*pb.ModelRef]
+	latest atomic.Pointer[swapState]
+
+	lookMu sync.Mutex // guards all below
+	// runners is equal for the models that share a runner, by their digests. It is "" if it is unknown.
+	runners map[string]string
+	// wasOnGPU has the digests of the models that have had memory on a GPU.
+	wasOnGPU map[string]bool
+}
+
+// swapState is the result of InMemory.
+type swapState struct {
+	models []*pb.ModelRef
+	memory evidence.Memory
 }
 
 // Look says READY of a server without a model in memory too, and of one that is loading a model.
@@ -35,25 +51,79 @@ func (s *swappingOllama) Look(ctx context.Context) Look {
 		return s.strange(ctx, "ollama", a)
 	}
 
-	var refs []*pb.ModelRef
-	for _, m := range models {
-		refs = append(refs, m.ref())
-	}
-	s.inMemory.Store(&refs)
-	if len(models) > 0 {
-		s.store.Store(nil) // it may be from before the first pull
-	} else if pulled := s.recentlyStored(ctx); pulled != nil && len(pulled) == 0 {
+	s.noteMemory(ctx, models)
+	if pulled := s.recentlyStored(ctx); len(models) == 0 && pulled != nil && len(pulled) == 0 {
 		ready.Warning = s.pullAdvice("MODEL")
 	}
 	return ready
 }
 
-// InMemory returns the models that were in memory at the last Look, or on their way there.
-func (s *swappingOllama) InMemory() []*pb.ModelRef {
-	if models := s.inMemory.Load(); models != nil {
-		return *models
+// noteMemory updates the result of InMemory.
+func (s *swappingOllama) noteMemory(ctx context.Context, models []loaded) {
+	s.lookMu.Lock()
+	defer s.lookMu.Unlock()
+	before, _ := s.InMemory()
+
+	var state swapState
+	for _, m := range models {
+		state.models = append(state.models, m.ref())
+		isNew := !slices.ContainsFunc(
+			before,
+			func(ref *pb.ModelRef) bool { return ref.GetDigest() == m.ref().GetDigest() },
+		)
+		if isNew {
+			s.store.Store(nil) // it may have been pulled since the list was read
+		}
 	}
-	return nil
+	for _, m := range s.settled(ctx, models) {
+		state.memory.Models = append(state.memory.Models, untagged(m.Name))
+		if m.SizeVRAM > 0 {
+			s.wasOnGPU[m.Digest] = true
+		} else if m.Size > 0 && s.wasOnGPU[m.Digest] {
+			state.memory.FellToCPU = untagged(m.Name)
+		}
+	}
+	if slices.ContainsFunc(models, func(m loaded) bool { return m.SizeVRAM > 0 }) {
+		state.memory.FellToCPU = "" // the GPU works, so that was a client's or Ollama's choice
+	}
+	state.memory.Variants = s.findVariants(ctx, models)
+	s.latest.Store(&state)
+}
+
+// InMemory returns the models that were in memory at the last Look, or on their way there, and more
+// about them.
+func (s *swappingOllama) InMemory() ([]*pb.ModelRef, evidence.Memory) {
+	if state := s.latest.Load(); state != nil {
+		return state.models, state.memory
+	}
+	return nil, evidence.Memory{}
+}
+
+// isExpiring reports whether Ollama may unload a model before a request reaches it. One whose time
+// has passed stays because it is in use.
+func (m loaded) isExpiring() bool {
+	left := time.Until(m.Expires)
+	return left > 0 && left < time.Second
+}
+
+// Sample asks a model that is in memory, and loads none. It sends both requests at once, because a
+// client could have the model unloaded between them.
+func (s *swappingOllama) Sample(ctx context.Context, model string) (evidence.Sample, error) {
+	requests, err := s.sampleRequests(ctx, tagged(model))
+	if err != nil {
+		return evidence.Sample{}, err
+	}
+
+	var second evidence.Sample
+	var secondErr error
+	var sending sync.WaitGroup
+	sending.Go(func() { second, secondErr = s.sample(ctx, requests[1]) })
+	first, err := s.sample(ctx, requests[0])
+	sending.Wait()
+	if err != nil || secondErr == nil && second.Defect() == "" {
+		return second, secondErr
+	}
+	return first, nil
 }
 
 // Canary tests a model that is in memory, and loads none. Without one, the server only has to respond.
@@ -66,7 +136,7 @@ func (s *swappingOllama) Canary(ctx context.Context) error {
 		return err
 	case !a.ok():
 		return a.err()
-	case len(models) == 0:
+	case len(models) == 0 || models[0].isExpiring(): // it is the last to expire
 		return nil
 	}
 	return s.askForToken(ctx, models[0].Name, models[0])

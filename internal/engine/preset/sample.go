@@ -95,13 +95,22 @@ func (s *sglang) Sample(ctx context.Context, model string) (evidence.Sample, err
 
 // Sample asks the model that counts, with the options that it was loaded with.
 func (s *ollama) Sample(ctx context.Context, _ string) (evidence.Sample, error) {
-	_, models, err := s.memory(ctx)
+	requests, err := s.sampleRequests(ctx, s.model())
 	if err != nil {
 		return evidence.Sample{}, err
 	}
-	model, inMemory := find(models, s.model())
-	if !inMemory {
-		return evidence.Sample{}, fmt.Errorf("%w: Ollama does not have the model in memory", hastate.ErrPrecondition)
+	return s.sample(ctx, requests...)
+}
+
+// sampleRequests returns the ways to ask a model for a sample, unless that would load it.
+func (s *ollama) sampleRequests(ctx context.Context, name string) ([]sampleRequest, error) {
+	_, models, err := s.memory(ctx)
+	if err != nil {
+		return nil, err
+	}
+	model, inMemory := find(models, name)
+	if !inMemory || model.isExpiring() {
+		return nil, fmt.Errorf("%w: Ollama does not have the model in memory", hastate.ErrPrecondition)
 	}
 
 	options := s.asRequested(ctx, model).options(map[string]any{"num_predict": evidence.SampleTokens, "temperature": 1})
@@ -112,8 +121,8 @@ func (s *ollama) Sample(ctx context.Context, _ string) (evidence.Sample, error) 
 		body["stream"] = false
 		body["options"] = options
 	}
-	return s.sample(ctx,
-		sampleRequest{path: "/api/generate", body: raw},
-		sampleRequest{path: "/api/generate", body: templated, parsed: true},
-	)
+	return []sampleRequest{
+		{path: "/api/generate", body: raw},
+		{path: "/api/generate", body: templated, parsed: true},
+	}, nil
 }

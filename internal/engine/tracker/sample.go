@@ -58,6 +58,8 @@ func (t *Tracker) WantsSample() bool {
 	rested := !t.within(samples.endedAt, 3*interval)
 
 	switch {
+	case t.swap.active:
+		return t.swapWantsSample(due, rested)
 	case t.fault.code == condition.WrongAnswers:
 		return due
 	case t.fault.code == condition.Slow:
@@ -78,6 +80,7 @@ func (t *Tracker) WantsSample() bool {
 // SampleSent records that a sample is in flight.
 func (t *Tracker) SampleSent(now time.Time) {
 	t.Pass(now)
+	t.swap.sampled = t.ModelToSample()
 	t.samples.sentIdle = !t.hasClientWork()
 	t.samples.testedRun = t.work.BadAnswers >= suspiciousRun
 	t.samples.running = true
@@ -99,6 +102,8 @@ func (t *Tracker) SampleEnded(now time.Time, sample evidence.Sample, err error) 
 	samples.count++
 
 	switch {
+	case t.swap.active:
+		t.noteSwapSample(sample, err)
 	case errors.Is(err, evidence.ErrNoSample):
 		t.giveUpSamples()
 	case err != nil:

@@ -54,6 +54,7 @@ type Tracker struct {
 
 	baseline Baseline
 	fault    fault
+	swap     swapping
 	process
 }
 

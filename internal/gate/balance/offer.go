@@ -27,16 +27,18 @@ type Offer struct {
 	// its memory, each followed by a newline.
 	Swaps  bool   `json:"swaps,omitempty"`
 	Loaded string `json:"loaded,omitempty"`
+	// Variants has the models that share their weights with one of those, in the same form.
+	Variants string `json:"variants,omitempty"`
 }
 
-// plainName removes Ollama's default tag, which is optional.
-func plainName(model string) string { return strings.TrimSuffix(model, ":latest") }
+// PlainName removes Ollama's default tag, which is optional.
+func PlainName(model string) string { return strings.TrimSuffix(model, ":latest") }
 
 // ReadOffer reads the response to GET /v1/models.
 func ReadOffer(list []byte) (o Offer) {
 	var names []string
 	for _, model := range gjson.GetBytes(list, "data").ForEach {
-		names = append(names, plainName(model.Get("id").Str))
+		names = append(names, PlainName(model.Get("id").Str))
 		o.Context = max(o.Context, int(model.Get("max_model_len").Int()), int(model.Get("meta.n_ctx").Int()))
 	}
 	slices.Sort(names)
@@ -49,7 +51,7 @@ func ReadOffer(list []byte) (o Offer) {
 // Lists reports whether the server is known to have a model.
 func (o Offer) Lists(model string) bool {
 	for name := range strings.SplitSeq(o.Models, "\n") {
-		if name == plainName(model) {
+		if name == PlainName(model) {
 			return name != ""
 		}
 	}
@@ -62,25 +64,34 @@ func (o Offer) ListsSeveral() bool { return strings.Contains(o.Models, "\n") }
 // Lacks reports whether the server lists its models, and this one is not among them.
 func (o Offer) Lacks(model string) bool { return o.Models != "" && !o.Lists(model) }
 
-// SetLoaded records that the server swaps its models, and has these in memory.
-func (o *Offer) SetLoaded(models []string) {
-	var lines strings.Builder
-	for _, model := range slices.Sorted(slices.Values(models)) {
-		lines.WriteString(plainName(model) + "\n")
-	}
+// SetLoaded records that the server swaps its models, and has these in memory. variants is
+// evidence.Memory.Variants.
+func (o *Offer) SetLoaded(models []string, variants map[string]string) {
 	o.Swaps = true
-	o.Loaded = lines.String()
+	o.Loaded = ""
+	for _, model := range slices.Sorted(slices.Values(models)) {
+		o.Loaded += PlainName(model) + "\n"
+	}
+
+	lines := ""
+	o.Variants = ""
+	for _, variant := range slices.Sorted(maps.Keys(variants)) {
+		if o.HasLoaded(variants[variant]) && len(lines) < maxModelsBytes {
+			lines += variant + "\n"
+		}
+	}
+	o.Variants = lines
 }
 
-// HasLoaded reports whether a server that swaps its models has this one in memory.
+// HasLoaded reports whether a server that swaps its models has the weights of this one in memory.
 func (o Offer) HasLoaded(model string) bool {
-	return strings.Contains("\n"+o.Loaded, "\n"+plainName(model)+"\n")
+	return strings.Contains("\n"+o.Loaded+o.Variants, "\n"+PlainName(model)+"\n")
 }
 
 // Without returns the models that are not among the others.
 func Without(models, others []string) []string {
 	return slices.DeleteFunc(slices.Clone(models), func(model string) bool {
-		return slices.ContainsFunc(others, func(other string) bool { return plainName(other) == plainName(model) })
+		return slices.ContainsFunc(others, func(other string) bool { return PlainName(other) == PlainName(model) })
 	})
 }
 

@@ -47,10 +47,10 @@ func newSwappingPool(t *testing.T, mode proxy.Balance) *swappingPool {
 	}
 	p.nodes = gatetest.NewPool(t, mode, serve, func(c *proxy.Config) {
 		c.Warm = true
-		c.Instances[0].LoadedModels = func() []string {
+		c.Instances[0].LoadedModels = func() ([]string, map[string]string) {
 			value, _ := p.loaded.Load(c.Node)
 			models, _ := value.([]string)
-			return models
+			return models, map[string]string{"terse": "base"}
 		}
 	})
 	return p
@@ -61,7 +61,7 @@ func (p *swappingPool) load(t *testing.T, node string, models ...string) {
 	t.Helper()
 	p.loaded.Store(node, models)
 	var want balance.Offer
-	want.SetLoaded(models)
+	want.SetLoaded(models, nil)
 	gatetest.UntilReports(t, p.nodes[0], 1, func(s balance.Server) bool {
 		return s.Node == node && s.Swaps && s.Loaded == want.Loaded
 	})
@@ -108,6 +108,39 @@ func TestSwap_RequestsFollowTheirModel(t *testing.T) {
 	}
 }
 
+func TestSwap_AVariantFollowsItsWeights(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newSwappingPool(t, proxy.BalanceSpread)
+		p.load(t, "n1", "base:latest")
+		p.load(t, "n2", "other")
+		p.load(t, "n3", "a", "b")
+		p.expect(t, "terse", "n1")
+		p.expect(t, "e", "n1", "n2") // it does not make its server look fuller
+	})
+}
+
+func TestSwap_EachModelAnswersForItself(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		serve := func(_ string, w http.ResponseWriter, r *http.Request) {
+			gatetest.Respond(w, r, "application/json", `{"choices":[{"text":"`+r.Header.Get("Text")+`"}]}`)
+		}
+		nodes := gatetest.NewPool(t, proxy.BalanceSpill, serve, func(c *proxy.Config) {
+			c.Instances[0].LoadedModels = func() ([]string, map[string]string) {
+				return []string{"base:latest", "other:latest"}, map[string]string{"terse": "base"}
+			}
+		})
+		for _, step := range []struct {
+			model, text string
+			bad         int
+		}{{"terse", "!!!!!!!!", 1}, {"other", "fine", 1}, {"base:latest", "!!!!!!!!", 2}, {"terse", "fine", 0}} {
+			gatetest.Ask(t, nodes[0], "POST", gatetest.ChatPath, chatWith(step.model, 1), "Text", step.text)
+			if work := nodes[0].Gate.Work("default"); work.BadAnswers != step.bad || work.BadModel != "base" {
+				t.Errorf("after %+v: %d bad answers of %q", step, work.BadAnswers, work.BadModel)
+			}
+		}
+	})
+}
+
 func TestSwap_AServerThatLoadsIsNotEmpty(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newSwappingPool(t, proxy.BalanceSpread)
@@ -118,6 +151,9 @@ func TestSwap_AServerThatLoadsIsNotEmpty(t *testing.T) {
 		var client sync.WaitGroup
 		client.Go(func() { gatetest.Ask(t, p.nodes[0], "POST", gatetest.ChatPath, chatWith("d", 1)+slowRequest) })
 		gatetest.UntilReports(t, p.nodes[0], 1, func(s balance.Server) bool { return s.HasLoaded("d") })
+		if !p.nodes[2].Gate.Work("default").AwaitsLoad || p.nodes[1].Gate.Work("default").AwaitsLoad {
+			t.Error("the health checks do not learn which server loads")
+		}
 		p.expect(t, "d", "n3")
 		p.expect(t, "e", "n2")
 

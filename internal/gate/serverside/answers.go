@@ -47,13 +47,15 @@ func (v *Visit) watchAnswer(res *http.Response) {
 }
 
 // noteAnswer counts an answer that is good, or that a broken server would give. asked is when its
-// request came.
-func (s *Server) noteAnswer(answer evidence.Answer, asked time.Time) {
+// request for the model came.
+func (s *Server) noteAnswer(answer evidence.Answer, asked time.Time, model string) {
 	if answer.Defect() != "" {
-		s.badAnswers.addWrongText(asked)
+		s.badAnswers.addWrongText(asked, model)
 		return
 	}
-	s.badAnswers.addGood(asked)
+	if !s.suspectsAnother(model) {
+		s.badAnswers.addGood(asked)
+	}
 	if answer.Varied() {
 		s.goodAnswers.Add(1)
 		s.lastText.Store(time.Now().UnixNano())
@@ -149,5 +151,5 @@ func (a *answerReader) judgeDocument() {
 
 func (a *answerReader) judge(answer evidence.Answer) {
 	a.done = true
-	a.visit.server.noteAnswer(answer, a.visit.attempt.Began())
+	a.visit.server.noteAnswer(answer, a.visit.attempt.Began(), a.visit.request.Info.ModelName)
 }

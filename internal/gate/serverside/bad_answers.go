@@ -20,6 +20,8 @@ type badAnswers struct {
 	since time.Time
 	// endsInError is set if the latest of them was an error.
 	endsInError bool
+	// requested is the model that the latest of them has named.
+	requested string
 
 	errors errorWindow
 	// epoch is the server's latest lease, and model its version, when errors was last restarted.
@@ -36,6 +38,8 @@ type answeredRequest struct {
 	inference bool
 	// generates is set if its text is judged too.
 	generates bool
+	// model is the name in the request.
+	model string
 }
 
 // addError counts an error. hasQueue is set for a server that does not refuse requests when it is full.
@@ -51,6 +55,7 @@ func (b *badAnswers) addError(request answeredRequest, hasQueue bool) {
 	}
 	b.count++
 	b.endsInError = true
+	b.requested = request.model
 }
 
 // addSuccess counts a response without an error.
@@ -63,8 +68,8 @@ func (b *badAnswers) addSuccess(request answeredRequest) {
 	b.errors.addSuccess(request.Identity)
 }
 
-// addWrongText counts the answer to a request that came at asked.
-func (b *badAnswers) addWrongText(asked time.Time) {
+// addWrongText counts the answer to a request for a model that came at asked.
+func (b *badAnswers) addWrongText(asked time.Time, model string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.count == 0 {
@@ -72,6 +77,14 @@ func (b *badAnswers) addWrongText(asked time.Time) {
 	}
 	b.count++
 	b.endsInError = false
+	b.requested = model
+}
+
+// latestModel returns the model that the latest bad answer was for.
+func (b *badAnswers) latestModel() string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.requested
 }
 
 // addGood ends the bad answers in a row, unless its request came before them. Its text may then have
@@ -109,6 +122,7 @@ func (b *badAnswers) addTo(work *evidence.Work, now time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	work.BadAnswers = b.count
+	work.BadModel = b.requested
 	work.LastFailed = b.endsInError
 	work.Errors = b.errors.read(now)
 	work.Streaks = b.errors.streaks

@@ -137,7 +137,9 @@ func (s *Server) detectOffer(ctx context.Context, channel upstream.Channel) {
 	if err == nil && status == http.StatusOK {
 		offer := balance.ReadOffer(body)
 		if old := s.offer.Load(); old != nil {
-			offer.Swaps, offer.Loaded = old.Swaps, old.Loaded
+			offer.Swaps = old.Swaps
+			offer.Loaded = old.Loaded
+			offer.Variants = old.Variants
 		}
 		s.offer.Store(&offer)
 

@@ -94,11 +94,13 @@ func (v *Visit) noteResult(failed bool) {
 		asked:     v.attempt.Began(),
 		inference: v.request.Info.NeedsEngine,
 		generates: v.request.Info.Generates,
+		model:     v.request.Info.ModelName,
 	}
 	if failed {
 		hasQueue := kinds.Of(v.server.Kind).Capacity.LoadPath != ""
 		answers.addError(request, hasQueue)
 	} else {
+		request.inference = request.inference && !v.server.suspectsAnother(request.model)
 		answers.addSuccess(request)
 	}
 }

@@ -51,6 +51,8 @@ func (s *Server) Work() evidence.Work {
 	s.crashes.noteQueue(status)
 	s.badAnswers.follow(status, s.leaseEpoch())
 	s.badAnswers.addTo(&work, now)
+	work.BadModel = s.loadedAs(work.BadModel)
+	work.AwaitsLoad = s.awaitsLoad()
 	work.Stalled = status.stalled()
 	work.ShouldYield = work.LongestWait >= heldUpAfter && s.canYield(running, now)
 
@@ -183,7 +185,7 @@ func (v *Visit) noteStatus(status int) {
 	case status == http.StatusTooManyRequests, status == http.StatusServiceUnavailable:
 		v.server.refusals.Add(1)
 	case status == http.StatusNotFound && info.Generates: // its model's files may be gone
-		v.server.badAnswers.addWrongText(v.attempt.Began())
+		v.server.badAnswers.addWrongText(v.attempt.Began(), info.ModelName)
 	}
 }
 

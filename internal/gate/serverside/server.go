@@ -52,9 +52,9 @@ type Instance struct {
 	// Version returns NAME:VERSION of its model, for the header X-HA-Model-Version. It must not block.
 	// It may be nil, or return "".
 	Version func() string
-	// LoadedModels returns the names of the models in its memory. It must not block. It is nil unless
-	// the server swaps its models as requests name them.
-	LoadedModels func() []string
+	// LoadedModels returns the names of the models in its memory, and evidence.Memory.Variants. It must
+	// not block. It is nil unless the server swaps its models as requests name them.
+	LoadedModels func() (names []string, variants map[string]string)
 	// SurvivesDemotion is set if a demotion leaves its running requests alone.
 	SurvivesDemotion bool
 	// Lease returns the epoch under which it may get new requests now, or false.

@@ -3,6 +3,7 @@
 package serverside
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -39,23 +40,57 @@ func (s *Server) updateLoaded(requested *requestedModels) {
 	if old := s.offer.Load(); old != nil {
 		offer = *old
 	}
-	loaded := s.LoadedModels()
-	offer.SetLoaded(loaded)
+	loaded, variants := s.LoadedModels()
+	offer.SetLoaded(loaded, variants)
 
 	isMissing := func(model string) bool { return !offer.HasLoaded(model) }
 	if names := requested.names; time.Since(requested.seenAt) < loadedLag && slices.ContainsFunc(names, isMissing) {
-		offer.SetLoaded(append(balance.Without(loaded, names), names[len(names)-1]))
+		offer.SetLoaded(append(balance.Without(loaded, names), names[len(names)-1]), variants)
 	}
 	s.offer.Store(&offer)
 }
 
-// runningModels returns the model of each running request, the newest last.
+// awaitsLoad returns evidence.Work.AwaitsLoad.
+func (s *Server) awaitsLoad() bool {
+	if s.LoadedModels == nil {
+		return false
+	}
+	loaded, _ := s.LoadedModels()
+	return len(balance.Without(s.runningModels(), loaded)) > 0
+}
+
+// loadedAs returns the name under which a server that swaps its models has one in memory. It is "" if
+// it has not, and for any other server.
+func (s *Server) loadedAs(model string) string {
+	if s.LoadedModels == nil {
+		return ""
+	}
+	loaded, variants := s.LoadedModels()
+	model = balance.PlainName(model)
+	if !slices.ContainsFunc(loaded, func(name string) bool { return balance.PlainName(name) == model }) {
+		return variants[model]
+	}
+	return model
+}
+
+// suspectsAnother reports whether the latest bad answer came from another model that is still in memory.
+// Each has a process of its own, so a good answer of this model says nothing about that one.
+func (s *Server) suspectsAnother(model string) bool {
+	if s.LoadedModels == nil {
+		return false
+	}
+	suspect := s.loadedAs(s.badAnswers.latestModel())
+	return suspect != "" && suspect != s.loadedAs(model)
+}
+
+// runningModels returns the model of each running request, the newest last. A variant counts as the
+// model in memory that serves it.
 func (s *Server) runningModels() (names []string) {
 	byAge := func(a, b *exchange.Attempt) int { return a.Request.Began.Compare(b.Request.Began) }
 	for _, attempt := range slices.SortedFunc(slices.Values(s.runningAttempts()), byAge) {
 		info := &attempt.Request.Info
 		if info.RunsModel && info.ModelName != "" && len(info.ModelName) <= maxModelName {
-			names = append(names, info.ModelName)
+			names = append(names, cmp.Or(s.loadedAs(info.ModelName), info.ModelName))
 		}
 	}
 	return names
