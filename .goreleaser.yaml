@@ -46,6 +46,7 @@ archives:
       - {src: deploy/packages/hanode@.service, dst: systemd/hanode@.service}
       - {src: deploy/packages/hanode-gate.service, dst: systemd/hanode-gate.service}
       - {src: deploy/packages/hanode-nvidia.service, dst: systemd/hanode-nvidia.service}
+      - {src: deploy/packages/hanode-weights@.service, dst: systemd/hanode-weights@.service}
       - {src: deploy/packages/gpu.conf, dst: systemd/gpu.conf}
       - {src: deploy/packages/docker.conf, dst: systemd/docker.conf}
       - {src: deploy/packages/podman.conf, dst: systemd/podman.conf}
@@ -71,6 +72,7 @@ nfpms:
       - {src: deploy/packages/hanode@.service, dst: /usr/lib/systemd/system/hanode@.service}
       - {src: deploy/packages/hanode-gate.service, dst: /usr/lib/systemd/system/hanode-gate.service}
       - {src: deploy/packages/hanode-nvidia.service, dst: /usr/lib/systemd/system/hanode-nvidia.service}
+      - {src: deploy/packages/hanode-weights@.service, dst: /usr/lib/systemd/system/hanode-weights@.service}
       - {src: deploy/packages/keepalived-cpu.conf, dst: /usr/lib/systemd/system/keepalived.service.d/hastate.conf}
       - {src: deploy/packages/gpu.conf, dst: /usr/share/hastate/gpu.conf}
       - {src: deploy/packages/docker.conf, dst: /usr/share/hastate/docker.conf}

@@ -27,6 +27,7 @@ check() { # check UNIT [DROP-IN]
 check deploy/packages/hanode.service
 check deploy/packages/hanode.service deploy/packages/gpu.conf
 check deploy/packages/hanode@.service deploy/packages/gpu.conf
+check deploy/packages/hanode-weights@.service
 check deploy/packages/hanode-gate.service
 for example in examples/*/*.service; do
   check "$example"

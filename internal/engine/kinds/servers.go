@@ -132,6 +132,8 @@ type RankSettings struct {
 	AddressVariable string
 	// HeadOnlyFlag is a count that must be 0 on a worker.
 	HeadOnlyFlag string
+	// DataParallelPortFlag moves a fixed port on which the head listens with data parallelism.
+	DataParallelPortFlag string
 	// UnfitLauncher is one of Launchers that cannot start a worker.
 	UnfitLauncher string
 }
@@ -181,7 +183,8 @@ var table = []Kind{
 				},
 				RankFlag: "--node-rank", WorkerFlags: []string{"--headless"}, AddressVariable: "VLLM_HOST_IP",
 				HeadFlag: "--master-addr", HeadOnlyFlag: "--api-server-count",
-				UnfitLauncher: "vllm.entrypoints.openai.api_server",
+				DataParallelPortFlag: "--data-parallel-rpc-port",
+				UnfitLauncher:        "vllm.entrypoints.openai.api_server",
 			},
 		},
 	},

@@ -7,6 +7,7 @@ package install
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -22,6 +23,7 @@ import (
 	"github.com/hastate/hastate/internal/backup/backupstore"
 	"github.com/hastate/hastate/internal/base/fsutil"
 	"github.com/hastate/hastate/internal/engine/weights"
+	"github.com/hastate/hastate/internal/fleet/provision"
 )
 
 const (
@@ -69,6 +71,10 @@ func (in *installation) addDropIns(stderr io.Writer) error {
 			dependencies = append(dependencies, "Wants="+mount, "After="+mount)
 		}
 	}
+	if daemon := in.variable(provision.WeightsDaemonVariable); daemon != "" && in.unit != HostUnit {
+		dependencies = append(dependencies, "Wants=hanode-weights@%i.service")
+		settings = append(settings, weightsDaemonSettings(daemon)...)
+	}
 	slices.Sort(dependencies)
 	if len(dependencies) > 0 {
 		dependencies = append([]string{"[Unit]"}, slices.Compact(dependencies)...)
@@ -81,6 +87,16 @@ func (in *installation) addDropIns(stderr io.Writer) error {
 		in.files[to] = []byte(strings.Join(lines, "\n") + "\n")
 	}
 	return nil
+}
+
+// weightsDaemonSettings returns the lines for the unit of a server that has a weights daemon.
+func weightsDaemonSettings(command string) []string {
+	return []string{
+		// A changed drop-in restarts the unit, and the daemon with it. It must not keep the old weights.
+		fmt.Sprintf("# The command of its weights daemon has the SHA-256 %x.", sha256.Sum256([]byte(command))),
+		// SGLang kills itself if /proc does not show its daemon.
+		"ProtectProc=default",
+	}
 }
 
 // addRuntimeDropIn gives access to the container runtime that the server needs, and takes it away

@@ -159,7 +159,7 @@ func (s *server) rankPlaceholders() []string {
 		return nil
 	}
 	head := s.Head().RankHost()
-	port := strconv.Itoa(rendezvousBasePort + rendezvousPortsPerSlot*s.Head().Slot)
+	port := strconv.Itoa(s.headPort())
 	return []string{
 		"{head}:{head_port}", net.JoinHostPort(head, port),
 		"{head}", head,
@@ -168,6 +168,9 @@ func (s *server) rankPlaceholders() []string {
 		"{ranks}", strconv.Itoa(len(s.rank.set)),
 	}
 }
+
+// headPort returns {head_port}, the first of the ports on which a server's ranks meet.
+func (s *server) headPort() int { return rendezvousBasePort + rendezvousPortsPerSlot*s.Head().Slot }
 
 // takesRankFlags reports whether init tells the server its rank. It may be called before complete.
 func (s *server) takesRankFlags() bool {

@@ -59,14 +59,14 @@ func TestServerCommand_GetsItsPortAndGPUs(t *testing.T) {
 		{
 			"vllm",
 			"docker run vllm/vllm-openai /m",
-			`docker run --gpus "device=2,3" -p 127.0.0.1:7302:8000 vllm/vllm-openai /m` + vllmFlags,
+			`docker run --gpus "device=2,3" -p 127.0.0.1:7302:8000 --shm-size 16g vllm/vllm-openai /m` + vllmFlags,
 			"7302",
 		},
 		{
 			"sglang",
 			"docker run --device /dev/infiniband i sglang serve",
-			`docker run --device /dev/infiniband --gpus "device=2,3" -p 127.0.0.1:7302:30000 i sglang serve --host ` +
-				`0.0.0.0 --served-model-name m --enable-metrics`,
+			`docker run --device /dev/infiniband --gpus "device=2,3" -p 127.0.0.1:7302:30000 --shm-size 16g i sglang ` +
+				`serve --host 0.0.0.0 --served-model-name m --enable-metrics`,
 			"7302",
 		},
 		{
@@ -86,7 +86,7 @@ func TestServerCommand_GetsItsPortAndGPUs(t *testing.T) {
 		{
 			"vllm",
 			"docker run --gpus={gpu} -p 127.0.0.1:1:2 -p 127.0.0.1:9000:8000 i",
-			"docker run --gpus=\"device=2,3\" -p 127.0.0.1:1:2 -p 127.0.0.1:9000:8000 i",
+			"docker run --gpus=\"device=2,3\" -p 127.0.0.1:1:2 -p 127.0.0.1:9000:8000 --shm-size 16g i",
 			"9000",
 		},
 		{

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/hastate/hastate/internal/engine/container"
@@ -31,12 +30,9 @@ var (
 	notVulkan = regexp.MustCompile(`(?i:[-/.](?:cuda|rocm))|OLLAMA_VULKAN=(?:0|false)`)
 )
 
-// These match flags of vLLM and SGLang, with - in place of _.
-var (
-	tensorParallel = regexp.MustCompile(` (?:--tensor-parallel-size|--tp-size|--?tp)[= ](\d+)`)
-	memoryLimit    = regexp.MustCompile(
-		` --(?:gpu-memory-utilization|kv-cache-memory|mem-fraction|max-total-tokens|config)`,
-	)
+// memoryLimit matches flags of vLLM and SGLang, with - in place of _.
+var memoryLimit = regexp.MustCompile(
+	` --(?:gpu-memory-utilization|kv-cache-memory|mem-fraction|max-total-tokens|config)`,
 )
 
 // These match values of a container's --device.
@@ -201,29 +197,9 @@ func (s *server) lineWithDashes() string { return strings.ReplaceAll(s.line(), "
 // gpuWarnings lists why a server would probably fail to start on its GPUs. neighbors are all
 // servers of its host, including itself.
 func (s *server) gpuWarnings(neighbors []*server) (warnings []string) {
+	warnings = s.parallelWarnings(neighbors)
 	if s.gpus == "" {
-		return s.firstGPUWarnings(neighbors)
-	}
-	line := s.lineWithDashes()
-	count := len(strings.Split(s.gpus, ","))
-
-	if match := tensorParallel.FindStringSubmatch(line); match != nil {
-		needed, _ := strconv.Atoi(match[1])
-		if s.rank != nil {
-			needed /= len(s.rank.set)
-		}
-		if needed > count {
-			warnings = append(warnings, fmt.Sprintf("with%s a server needs %d GPUs, but gets %d: in gpus, %s",
-				match[0], needed, count, gpuAdvice))
-		}
-	}
-	// Only vLLM and SGLang have a MemoryFlag, and they use shared memory between GPUs.
-	if s.container != nil && count > 1 && s.kind.MemoryFlag != "" {
-		hasSharedMemory := s.container.Values("--ipc", "--shm-size") != nil || strings.Contains(line, ":/dev/shm")
-		if !hasSharedMemory {
-			warnings = append(warnings,
-				"a container has 64 MB of shared memory, which is too little for several GPUs: add --shm-size 16g")
-		}
+		return append(warnings, s.firstGPUWarnings(neighbors)...)
 	}
 	return append(warnings, s.sharedGPUWarnings(neighbors)...)
 }

@@ -12,7 +12,12 @@ import (
 func (p *Plan) checkSafety() error {
 	for _, host := range p.layout.hosts {
 		for _, s := range host.servers {
-			if err := cmp.Or(s.checkExposure(), p.checkNewBinding(host, s), s.checkAbortCounters()); err != nil {
+			if err := cmp.Or(
+				s.checkExposure(),
+				p.checkNewBinding(host, s),
+				s.checkAbortCounters(),
+				s.checkWeightsDaemon(),
+			); err != nil {
 				return err
 			}
 		}

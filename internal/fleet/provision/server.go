@@ -72,7 +72,9 @@ func (s *server) isSpare() bool { return s.spareAt != nil }
 func (s *server) line() string {
 	var words []string
 	for _, name := range slices.Sorted(maps.Keys(s.Env)) {
-		words = append(words, name+"="+s.Env[name])
+		if name != WeightsDaemonVariable { // its flags are not the server's
+			words = append(words, name+"="+s.Env[name])
+		}
 	}
 	return strings.Join(append(words, s.Command...), " ")
 }

@@ -52,6 +52,7 @@ func (l *layout) completeServers() error {
 			return err
 		}
 	}
+	l.addParallelSettings()
 	return l.checkRankAddresses()
 }
 
