@@ -43,7 +43,7 @@ type SuspectRecord struct {
 	// Nodes are those whose servers crashed with it, once for each crash.
 	Nodes   []string
 	Refused bool
-	// RanAlone is set if its server had no other request in its first crash.
+	// RanAlone is Crash.Alone for its first crash.
 	RanAlone bool
 	// WasNew is set if it had only just begun then.
 	WasNew  bool
@@ -68,7 +68,7 @@ func (r SuspectRecord) Level() SuspectLevel {
 // Crash is a request's part in the crash of a server.
 type Crash struct {
 	Node string
-	// Alone is set if the server had no other request.
+	// Alone is set if no other request was lost with it.
 	Alone bool
 	// New is set if the request had only just begun there.
 	New bool

@@ -132,6 +132,32 @@ func TestCrashGuard_ACrashInsideAStream(t *testing.T) {
 	})
 }
 
+// On a slow host, the end of a client's previous request overlaps with the fatal one.
+func TestCrashGuard_ARequestIsAloneIfNoOtherIsLost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const fatal = `{"stream":true,"messages":[{"role":"user","content":"poison"}]}`
+		p := newCrashingPool(t)
+		entry := p.witness(t, "w1")
+		arrived := make(chan struct{}, len(p.nodes))
+		p.hold.Store(new(func(r *http.Request) {
+			if r.URL.Path == "/v1/embeddings" {
+				arrived <- struct{}{}
+				wait.Elapse(time.Second)
+			}
+		}))
+		others := gatetest.NewSenders(t)
+		defer others.Wait()
+		for range p.nodes {
+			others.Send(t.Context(), p.nodes[0], "k1", "{}")
+			<-arrived
+		}
+
+		_, _, _ = gatetest.TryAsk(t, entry, "POST", gatetest.ChatPath, fatal, "X-Api-Key", "k1")
+		p.restart()
+		p.send(t, entry, fatal, http.StatusBadRequest, "request_crashes_server", 2)
+	})
+}
+
 func TestCrashGuard_RefusesNoOtherInput(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newCrashingPool(t)

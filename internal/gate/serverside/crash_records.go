@@ -104,7 +104,7 @@ func (v *Visit) partInCrash() (crash attempts.Crash, counts bool) {
 
 	return attempts.Crash{
 		Node:       v.server.gate.cfg.Node,
-		Alone:      v.crash.soleStart == state.started,
+		Alone:      v.isAlone(),
 		New:        v.hasJustBegun(now),
 		Flowed:     v.hasFlowed(),
 		InTurn:     v.crash.endedInTurn || state.whoseTurn(now) == v,

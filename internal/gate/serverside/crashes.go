@@ -35,8 +35,8 @@ const (
 type crashes struct {
 	// mu guards the fields below.
 	mu sync.Mutex
-	// started counts the requests that the server has got.
-	started uint64
+	// unfinished counts the requests that have left the server without succeeding.
+	unfinished uint64
 	// graceUntil is the end of the latest crashGrace.
 	graceUntil time.Time
 	// inTurn is the suspect that has started last, until it has ended its turn. It may be nil.
@@ -66,8 +66,8 @@ type crashFacts struct {
 	completed bool
 	// moved is exchange.Exchange.Moved at that time.
 	moved bool
-	// soleStart is crashes.started at that time if the server had no other request, and otherwise 0.
-	soleStart uint64
+	// unfinishedBefore is crashes.unfinished at that time.
+	unfinishedBefore uint64
 	// firstOutput and lastOutput are when it had its first and its latest output, or zero.
 	firstOutput time.Time
 	lastOutput  time.Time
@@ -128,7 +128,6 @@ func (v *Visit) tryStart() bool {
 	if v.isSuspect() {
 		state.noteQueue(v.server.status())
 	}
-	count := v.server.Count()
 
 	state.mu.Lock()
 	defer state.mu.Unlock()
@@ -146,16 +145,21 @@ func (v *Visit) tryStart() bool {
 		return false
 	}
 
-	state.started++
 	v.crash.moved = v.request.Moved()
 	state.load.enter(now, v.crash.moved)
 	v.crash.startedAt = now
 	v.crash.running = true
 	v.crash.counts = now.After(state.graceUntil)
-	if count.Leased+count.Balanced+count.Unleased == 1 {
-		v.crash.soleStart = state.started
-	}
+	v.crash.unfinishedBefore = state.unfinished
 	return true
+}
+
+// isAlone is attempts.Crash.Alone. Probes and requests that have succeeded meanwhile do not count. The
+// caller holds mu.
+func (v *Visit) isAlone() bool {
+	state := &v.server.crashes
+	failedSince := state.unfinished - v.crash.unfinishedBefore
+	return uint64(state.load.running)+failedSince == 1 // the visit itself is in one of them
 }
 
 // noteSuspectOutput ends the turn of a suspect whose output has flowed for a while.
@@ -190,6 +194,7 @@ func (v *Visit) leave() {
 	now := time.Now()
 	state.load.leave(now, v.crash.moved)
 	if !v.crash.completed {
+		state.unfinished++
 		state.load.forgetPeaks(now)
 	}
 }
