@@ -12,7 +12,8 @@ import (
 // minPatience is the least time that a server may be down before it is killed.
 const minPatience = 2 * time.Minute
 
-// ExitTime is how long a killed server may take to exit. Freeing much memory takes seconds.
+// ExitTime is how long a server may take to exit after a kill, or after it has closed its port.
+// Freeing much memory takes seconds.
 const ExitTime = time.Minute
 
 // ReasonDoesNotExit is the reason of a server that has taken longer.
@@ -69,15 +70,20 @@ func (w *Watchdog) Check(now time.Time, status Status, loading bool) string {
 		w.loadedAt = now
 	}
 
-	// A server that responds, if only to say that it is not ready, does not hang. vLLM can close
-	// its port and never exit.
+	// A server that responds, if only to say that it is not ready, does not hang.
 	silent := status.State == pb.InstanceState_INSTANCE_STATE_DOWN && status.Silent > 0
 	if !silent && status.Cause != CauseRefused {
 		w.downSince = time.Time{}
 	} else if w.downSince.IsZero() {
 		w.downSince = now.Add(-status.Silent)
 	}
-	downTooLong := !w.downSince.IsZero() && min(now.Sub(w.downSince), now.Sub(w.loadedAt)) > w.Patience
+
+	// No long prompt explains a closed port. vLLM can close it after a crash, and never exit.
+	patience := w.Patience
+	if status.Cause == CauseRefused {
+		patience = min(patience, ExitTime)
+	}
+	downTooLong := !w.downSince.IsZero() && min(now.Sub(w.downSince), now.Sub(w.loadedAt)) > patience
 
 	switch {
 	case !w.worked:
@@ -85,7 +91,7 @@ func (w *Watchdog) Check(now time.Time, status Status, loading bool) string {
 	case status.State == pb.InstanceState_INSTANCE_STATE_FAILED && status.Role == pb.Role_ROLE_STANDBY:
 		return "the model server failed as a standby: " + status.Reason
 	case downTooLong:
-		return "the model server was down for " + w.Patience.String() + ": " + status.Reason
+		return "the model server was down for " + patience.String() + ": " + status.Reason
 	}
 	return ""
 }

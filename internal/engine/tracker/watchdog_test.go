@@ -41,7 +41,7 @@ func TestCheck(t *testing.T) {
 		"silent with long prompts": {status: silent, prefill: 10 * time.Minute, want: 586 * time.Second},
 		"silent while it starts":   {status: silent, starting: true, want: never},
 		"silent while it loads":    {status: silent, loadsFor: 5 * time.Minute, want: 10 * time.Minute},
-		"its port is closed":       {status: Status{State: down, Cause: "refused"}, want: 301 * time.Second},
+		"its port is closed":       {status: Status{State: down, Cause: "refused"}, want: 61 * time.Second},
 	} {
 		dog := NewWatchdog(c.prefill)
 		began := time.Unix(1000, 0)
