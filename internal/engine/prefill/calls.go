@@ -51,7 +51,7 @@ func (c CallSyntax) Tagged() bool { return c.AfterKey != "" }
 // String describes the result for operators.
 func (c CallSyntax) String() string {
 	if c.Known() {
-		return "tool calls stream and are continued"
+		return "tool calls can be continued, so resume: always streams them"
 	}
 	return "tool calls cannot be continued, so resume: always buffers them"
 }
