@@ -129,6 +129,7 @@ func (r *run) inject(f fault, a access) {
 	e := r.engines[f.server]
 	switch f.kind {
 	case crash:
+		r.countLoneCrash(e)
 		e.restart(r.engine.restart)
 	case hangEngine, hangRank, freeze:
 		e.hang(f.kind)

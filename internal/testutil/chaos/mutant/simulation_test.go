@@ -173,6 +173,12 @@ var simulationMutants = []Mutant{
 		Changes: replace(faultFile, "suspiciousRun = 3", "suspiciousRun = 3000"),
 	},
 	{
+		Name:    "keeps-a-bad-version",
+		Faults:  withFaults,
+		Check:   "a bad version passes its bake time",
+		Changes: replace("internal/primary/rollout/next.go", "slices.Contains(l.Wrong, c.NodeID)", "false"),
+	},
+	{
 		Name:    "restarts-a-wrong-server-again-and-again",
 		Faults:  withFaults,
 		Check:   "GPU time lost to restarts",
