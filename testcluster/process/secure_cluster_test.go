@@ -22,7 +22,8 @@ func TestManualSetup_SecureCluster(t *testing.T) {
 		t.Fatal("the page has no commands under \"A secure cluster\"")
 	}
 	pid, dir := os.Getpid(), memdir.New(t)
-	script := strings.ReplaceAll(block[1], "127.0.0.1", fmt.Sprintf("127.%d.%d.100", 1+pid/256%254, pid%256))
+	// The page uses fixed ports, so the test has a loopback address that no parallel test has.
+	script := strings.ReplaceAll(block[1], "127.0.0.1", fmt.Sprintf("127.%d.%d.99", 1+pid/256%254, pid%256))
 	out := runScript(t, "cd \"$HOME\"\n"+script+`
 until hactl group set llm --drain 5s; do :; done
 until hactl audit --by admin -o json | grep GroupService/Configure; do :; done
