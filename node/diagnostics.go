@@ -15,19 +15,20 @@ import (
 
 // openDiagnostics adds the service and the task behind the dashboard's plots and "hactl debug".
 func (n *Node) openDiagnostics() {
-	pb.RegisterDiagnosticsServiceServer(n.grpcServer, diagnostics.Server{
-		Trend:         &n.trend,
-		Metrics:       n.httpServer.Registry,
-		Configuration: n.cfg.DebugConfig,
-	})
-	n.tasks.Add(tasks.NodeOptional, "record the last hours", trend.Sampler{
+	sampler := trend.Sampler{
 		NodeID:  n.cfg.NodeID,
 		Record:  &n.trend,
 		Members: n.members.Members,
 		Status:  n.services.PassiveStatus,
 		Fetch:   n.fetchTrend,
 		Logger:  n.log,
-	}.Run)
+	}
+	pb.RegisterDiagnosticsServiceServer(n.grpcServer, diagnostics.Server{
+		Trend:         sampler,
+		Metrics:       n.httpServer.Registry,
+		Configuration: n.cfg.DebugConfig,
+	})
+	n.tasks.Add(tasks.NodeOptional, "record the last hours", sampler.Run)
 }
 
 func (n *Node) fetchTrend(ctx context.Context, nodeID, group string) (*pb.GetTrendResponse, error) {

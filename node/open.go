@@ -27,6 +27,7 @@ import (
 	"github.com/hastate/hastate/internal/engine/kinds"
 	"github.com/hastate/hastate/internal/engine/serverlog"
 	"github.com/hastate/hastate/internal/observe/audit"
+	"github.com/hastate/hastate/internal/observe/headline"
 	"github.com/hastate/hastate/internal/observe/probe"
 	"github.com/hastate/hastate/internal/observe/routecheck"
 	"github.com/hastate/hastate/internal/peerpb"
@@ -197,6 +198,8 @@ func (n *Node) openServices() error {
 		Logger:        n.log,
 
 		ClientCertificates: n.clientCertificates,
+		FormerAppGates:     appGates.Former,
+		Headline:           headline.Of,
 	})
 	if err != nil {
 		return err

@@ -82,14 +82,10 @@ func (n *Node) uptimes() (all []*pb.ServerUptime) {
 	return all
 }
 
-// serverEvents implements api.Config.ServerEvents. All voters notice a lost node, so only the
-// leader reports it.
+// serverEvents implements api.Config.ServerEvents. A voter adds the nodes that it has missed.
 func (n *Node) serverEvents(group string) (events []*pb.ServerEvent) {
 	if history := n.serverLogs[group]; history != nil {
 		events = history.Events(group, n.cfg.NodeID)
 	}
-	if n.Leading() {
-		events = append(events, n.trend.Group(group).GetLostServers()...)
-	}
-	return events
+	return append(events, n.trend.Group(group).GetLostServers()...)
 }

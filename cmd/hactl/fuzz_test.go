@@ -120,9 +120,9 @@ func FuzzOutput(f *testing.F) {
 				t.Fatalf("a line of the table is %q", line)
 			}
 		}
-		// Seven lines of heads and between, and one for each record; one between after problems.
+		// The headline, eight lines of heads and between, and one for each record; one between after problems.
 		problems := len(m.GetProblemDetails())
-		want := 8 + min(problems, 1) + problems + len(m.GetMembers()) + len(m.GetGroups()) + len(m.GetInstances())
+		want := 9 + min(problems, 1) + problems + len(m.GetMembers()) + len(m.GetGroups()) + len(m.GetInstances())
 		if got := strings.Count(outputs[formatTable], "\n"); got != want {
 			t.Fatalf("%d lines, want %d:\n%s", got, want, outputs[formatTable])
 		}

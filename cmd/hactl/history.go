@@ -31,7 +31,8 @@ An outage that is ongoing or ended without a grant has the kind 'outage' and its
 start time. It does not displace a change of the primary from --limit.
 A canceled switchover has no number, and is listed only until its primary's node exits.
 Each server's exits and removals from service follow, and the moves of the group's
-spares, as far as their running nodes remember them.`,
+spares, as far as their running nodes remember them. With the operator role, each
+server's latest crash has its last lines. -o wide has those of its last five.`,
 		Args: cobra.MaximumNArgs(1), ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			from, err := parseSince(since, time.Now())
@@ -62,6 +63,8 @@ func (a *app) history(cmd *cobra.Command, group string, limit uint32, since int6
 				Limit:     limit,
 				Level:     level,
 				AskOthers: !local,
+
+				WithOutput: true,
 			})
 		})
 	if err != nil {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/observe/describe"
+	"github.com/hastate/hastate/internal/observe/headline"
 	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -24,8 +25,9 @@ func (a *app) statusCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "status", Short: "Show nodes, groups and instances as one node sees them",
 		Long: `Show nodes, groups and instances as the first node that answers sees them. It is
-answered without a leader too, and then exits with 3. The problems are those of all
-nodes that it can reach. Each cause has one line, which ends with its code.
+answered without a leader too, and then exits with 3. The first line says whether
+clients are served. The problems are those of all nodes that it can reach. Each cause
+has one line, which ends with its code.
 
 With --check or --wait, the exit code is 7 if there is a problem. Warnings do not count.
 
@@ -55,7 +57,7 @@ func (a *app) status(cmd *cobra.Command, check wellCheck) error {
 
 // fullStatus returns the status with the problems of all nodes.
 func (a *app) fullStatus(cmd *cobra.Command) (*pb.StatusResponse, error) {
-	resp, err := a.askStatus(cmd, &pb.StatusRequest{AskOthers: true})
+	resp, err := a.askStatus(cmd, &pb.StatusRequest{AskOthers: true, WithOutput: true})
 	if err != nil {
 		return nil, err
 	}
@@ -69,6 +71,10 @@ func (a *app) fullStatus(cmd *cobra.Command) (*pb.StatusResponse, error) {
 	for _, p := range a.mixedClusters(cmd.Context(), silentAfter) {
 		resp.Problems = slices.Insert(resp.Problems, 0, p.String())
 		resp.ProblemDetails = slices.Insert(resp.ProblemDetails, 0, p.Proto())
+		resp.Headline = nil
+	}
+	if resp.GetHeadline() == nil { // also if the node is of the last release
+		resp.Headline = headline.Of(resp)
 	}
 	return resp, nil
 }
@@ -99,6 +105,7 @@ func (a *app) askStatus(cmd *cobra.Command, req *pb.StatusRequest) (*pb.StatusRe
 }
 
 func statusTable(t table, resp *pb.StatusResponse) {
+	explained := headlineLines(t, resp)
 	problems := resp.GetProblemDetails()
 	for _, p := range problems {
 		t.line("problem: %s%s [%s]", p.GetText(), problemAge(p.GetSinceUnixMs()), p.GetCode())
@@ -108,7 +115,7 @@ func statusTable(t table, resp *pb.StatusResponse) {
 			}
 		}
 	}
-	if len(problems) > 0 {
+	if explained || len(problems) > 0 {
 		t.line("")
 	}
 	if describe.IsFleet(resp) && !t.wide {

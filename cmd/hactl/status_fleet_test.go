@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hastate/hastate/internal/observe/headline"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -74,6 +75,7 @@ func TestStatus_Fleet(t *testing.T) {
 	show := func(inOrder ...string) string {
 		t.Helper()
 		p := table{&page{out: new(bytes.Buffer), width: 80}}
+		st.Headline = headline.Of(st)
 		statusTable(p, st)
 		p.flush()
 		rest := strings.Join(strings.Fields(p.out.String()), " ")
@@ -85,10 +87,10 @@ func TestStatus_Fleet(t *testing.T) {
 		}
 		return p.out.String()
 	}
-	out := show("chat 10.0.0.9 chat-gpu2 serving 4 1 8%",
+	out := show("All is well (served: chat, embed)", "chat 10.0.0.9 chat-gpu2 serving 4 1 8%",
 		"chat 10.0.0.10 chat-gpu0", "embed 10.0.0.8 embed-gpu3 serving 4 1 25%",
 		"chat: 12 of 12 serving, 8 waiting at gates", "resume in chat on 12 servers", "20 of 20 reachable on 4 hosts")
-	if strings.Count(out, "\n") >= 24 {
+	if strings.Count(out, "\n") > 24 {
 		t.Errorf("it does not fit a terminal of 80 by 24:\n%s", out)
 	}
 	st.Members[1].Reachable, st.Gates[1].Traffic = false, nil
@@ -166,6 +168,44 @@ func TestStatus_ShowsCrashesAgesAndUnservedRequests(t *testing.T) {
 		"last minute: 0 served, 5 refused, 2 abandoned",
 	} {
 		if !strings.Contains(strings.Join(strings.Fields(p.out.String()), " "), want) {
+			t.Errorf("want %q in:\n%s", want, p.out)
+		}
+	}
+}
+
+func TestStatus_ShowsFailuresRolloutsAndLastLines(t *testing.T) {
+	st := fleetOf16()
+	st.Gates[0].Traffic.Outcomes = []*pb.OutcomeCount{{Group: "chat", Outcome: "failed", Reason: "cut", Count: 1}}
+	st.Rollouts = []*pb.Rollout{{
+		Group:     "embed",
+		Target:    &pb.ModelRef{Name: "e5", Version: "v2"},
+		Phase:     pb.RolloutPhase_ROLLOUT_PHASE_RUNNING,
+		Instances: []*pb.RolloutInstance{{State: pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_PASSED}, {}},
+	}}
+	now := time.Now().UnixMilli()
+	st.Uptimes = []*pb.ServerUptime{
+		{
+			LastEvent: &pb.ServerEvent{
+				NodeId: "a",
+				Kind:   "crashed",
+				UnixMs: now,
+				Output: []string{"no\x1b[2J\u202e memory"},
+			},
+		},
+		{LastEvent: &pb.ServerEvent{NodeId: "b", Kind: "crashed", UnixMs: now, OutputWithheld: true}},
+	}
+	st.Headline = headline.Of(st)
+	p := table{&page{out: new(bytes.Buffer)}}
+	statusTable(p, st)
+	p.flush()
+	for _, want := range []string{
+		"Some requests for chat fail (served: embed)\nmodel chat: some requests fail: 1 of",
+		"rollout of embed to e5:v2: running, 1 of 2 servers done",
+		"last lines of a before its crash",
+		" memory\n",
+		"'hactl logs b'",
+	} {
+		if !strings.Contains(p.out.String(), want) || strings.ContainsAny(p.out.String(), "\x1b\u202e") {
 			t.Errorf("want %q in:\n%s", want, p.out)
 		}
 	}

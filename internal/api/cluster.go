@@ -12,7 +12,9 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/eligibility"
+	"github.com/hastate/hastate/internal/primary/rollout"
 	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -39,7 +41,8 @@ func (s *Services) status(ctx context.Context, req *pb.StatusRequest, checkRoute
 	newest, _ := s.cfg.State.Applied()
 	newest = eligibility.NewestIndex(there.members, newest)
 	if req.GetAskOthers() {
-		there = s.around(ctx, checkRoutes) // first: it may take a while
+		// First, because it may take a while.
+		there = s.around(ctx, &peerpb.DrainsRequest{CheckRoutes: checkRoutes, WithOutput: getsOutput(ctx, req)})
 	}
 	before := s.freshness()
 	applied, _ := s.cfg.State.Applied()
@@ -77,6 +80,7 @@ func (s *Services) status(ctx context.Context, req *pb.StatusRequest, checkRoute
 	}
 	addSpares(res, there.candidates)
 	res.Primaries = s.primariesOf(res.GetGroups())
+	res.Rollouts = s.activeRollouts(res.GetGroups())
 	if req.GetWithHash() {
 		// It walks the whole state: one at a time.
 		select {
@@ -96,7 +100,8 @@ func (s *Services) status(ctx context.Context, req *pb.StatusRequest, checkRoute
 	if req.GetAskOthers() {
 		problems = append(problems, addUnservedRequests(res)...)
 		problems = append(problems, s.addClientCertificates(res, there)...)
-		s.addUptimes(res, there)
+		problems = append(problems, s.addSilentAppGates(res, there)...)
+		addUptimes(res, there)
 	}
 	ofBackups := addBackupSettings(res, there.backups, s.cfg.Membership.OffSite())
 	problems = slices.Concat(problems, s.addReplicas(res, there), ofBackups, ofFleet)
@@ -115,6 +120,9 @@ func (s *Services) status(ctx context.Context, req *pb.StatusRequest, checkRoute
 	}
 	res.Problems = problem.Lines(problems)
 	res.ProblemDetails = problem.Fold(problems, res)
+	if req.GetAskOthers() {
+		res.Headline = s.cfg.Headline(res)
+	}
 	return res, nil
 }
 
@@ -123,6 +131,15 @@ func (s *Services) nameLeader(res *pb.StatusResponse) {
 		res.LeaderAddress = s.cfg.Address(id)
 		res.LeaderId = string(id)
 	}
+}
+
+func (s *Services) activeRollouts(groups []*pb.Group) (active []*pb.Rollout) {
+	for _, g := range groups {
+		if r, _ := s.cfg.State.Rollout(g.GetName()); rollout.Active(r) {
+			active = append(active, r)
+		}
+	}
+	return active
 }
 
 func instancesOf(group string, all []*pb.Instance) []*pb.Instance {

@@ -31,6 +31,12 @@ func (c *Config) completeDiagnostics() {
 	if c.AppGates == nil {
 		c.AppGates = func() []*pb.AppGateStatus { return nil }
 	}
+	if c.FormerAppGates == nil {
+		c.FormerAppGates = func() []*pb.AppGateStatus { return nil }
+	}
+	if c.Headline == nil {
+		c.Headline = func(*pb.StatusResponse) *pb.Headline { return nil }
+	}
 	if c.ClientCertificates == nil {
 		c.ClientCertificates = func() []*pb.ClientCertificate { return nil }
 	}

@@ -52,7 +52,7 @@ func (s *Services) drains(
 		asking.Go(func() { answers[i] = s.drainsOf(ctx, m.GetNodeId(), req) })
 	}
 	asking.Wait()
-	all = s.cfg.Holders.Drains()
+	all = s.ownReport(req.GetEventsOfGroup(), req.GetWithOutput())
 	byNode = map[string]*peerpb.DrainsResponse{}
 	configured := map[string]bool{}
 	maps.Copy(configured, all.GetBackupsConfigured())
@@ -69,7 +69,13 @@ func (s *Services) drains(
 		all.Drains = append(all.Drains, resp.GetDrains()...)
 		all.Cancelled = append(all.Cancelled, resp.GetCancelled()...)
 		all.SpareMoves = append(all.SpareMoves, resp.GetSpareMoves()...)
-		all.Warnings = append(all.Warnings, resp.GetWarnings()...)
+		all.Uptimes = append(all.Uptimes, resp.GetUptimes()...)
+		all.ServerEvents = append(all.ServerEvents, resp.GetServerEvents()...)
+		for _, warning := range resp.GetWarnings() {
+			if !slices.Contains(all.GetWarnings(), warning) { // each gate of a pool may have the same
+				all.Warnings = append(all.Warnings, warning)
+			}
+		}
 		all.ResumeSupport = append(all.ResumeSupport, resp.GetResumeSupport()...)
 	}
 	slices.SortFunc(all.GetDrains(), func(a, b *pb.Drain) int { return cmp.Compare(a.GetGroup(), b.GetGroup()) })

@@ -158,3 +158,19 @@ func TestGroup_HistoryCancelled(t *testing.T) {
 		}
 	}
 }
+
+func TestCluster_StatusHasAWarningOnce(t *testing.T) {
+	const warning = "the model server of group chat on n3 gets no requests"
+	asked := newRig(t, "n1")
+	beside := newRig(t, "n2")
+	beside.lock(func() { beside.warnings = []string{warning} })
+	asked.lock(func() {
+		asked.warnings = []string{warning}
+		asked.members = []*pb.Member{{NodeId: "n1", Reachable: true}, {NodeId: "n2", Reachable: true}}
+		asked.conns = map[raft.ServerID]*grpc.ClientConn{"n2": beside.conn}
+	})
+	st, err := pb.NewClusterServiceClient(asked.conn).Status(t.Context(), &pb.StatusRequest{AskOthers: true})
+	if err != nil || strings.Count(strings.Join(st.GetWarnings(), "\n"), warning) != 1 {
+		t.Errorf("got %q, %v", st.GetWarnings(), err)
+	}
+}

@@ -302,10 +302,13 @@ func (x *groupServer) History(ctx context.Context, req *pb.HistoryRequest) (*pb.
 	ended, rest := x.s.cfg.Outages(g, history, req.GetLevel())
 	ctx, cancel := context.WithTimeout(ctx, patienceFor(others))
 	defer cancel()
-	known, byNode, _ := x.s.drains(ctx, others, &peerpb.DrainsRequest{EventsOfGroup: g.GetName()})
+	known, _, _ := x.s.drains(ctx, others, &peerpb.DrainsRequest{
+		EventsOfGroup: g.GetName(),
+		WithOutput:    getsOutput(ctx, req),
+	})
 	return &pb.HistoryResponse{
 		Transitions: history, Outages: ended, OtherOutages: rest[:min(len(rest), limit)],
 		Cancelled: cancelled(g.GetName(), known), SpareMoves: spareMoves(g.GetName(), known, limit),
-		ServerEvents: x.s.serverEvents(g.GetName(), byNode, limit),
+		ServerEvents: newestServerEvents(known, limit),
 	}, nil
 }

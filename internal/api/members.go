@@ -79,6 +79,7 @@ type surroundings struct {
 	backups  map[string]bool
 	warnings []string
 	resume   []*pb.ResumeSupport
+	uptimes  []*pb.ServerUptime
 	// responses are those of the other nodes, by node ID.
 	responses map[string]*peerpb.DrainsResponse
 	cuts      cutLinks
@@ -102,7 +103,7 @@ func (s *Services) known() surroundings {
 
 // around asks the other nodes: who answers, which primaries drain, and what is wrong there. See
 // patienceFor for how long it may take.
-func (s *Services) around(ctx context.Context, checkRoutes bool) surroundings {
+func (s *Services) around(ctx context.Context, req *peerpb.DrainsRequest) surroundings {
 	others := s.worthAsking(s.cfg.Membership.Members())
 	ctx, cancel := context.WithTimeout(ctx, patienceFor(others))
 	defer cancel()
@@ -111,7 +112,7 @@ func (s *Services) around(ctx context.Context, checkRoutes bool) surroundings {
 		there  surroundings
 	)
 	asking.Go(func() {
-		all, byNode, silent := s.drains(ctx, others, &peerpb.DrainsRequest{CheckRoutes: checkRoutes})
+		all, byNode, silent := s.drains(ctx, others, req)
 		there.responses = byNode
 		there.candidates = canvasses{}
 		for id, resp := range byNode {
@@ -120,13 +121,14 @@ func (s *Services) around(ctx context.Context, checkRoutes bool) surroundings {
 		there.backups = all.GetBackupsConfigured()
 		there.warnings = all.GetWarnings()
 		there.resume = all.GetResumeSupport()
+		there.uptimes = all.GetUptimes()
 		there.drains = all.GetDrains()
 		for _, m := range others {
 			there.problems = append(there.problems, problem.Reported(byNode[m.GetNodeId()])...)
 		}
 		there.silent = silent
 	})
-	if checkRoutes {
+	if req.GetCheckRoutes() {
 		asking.Go(func() { s.checkRoutes(ctx) })
 	}
 	members, missedBy := s.members(ctx)
@@ -143,6 +145,6 @@ func (s *Services) aroundAt(ctx context.Context, level pb.ReadLevel) ([]*pb.Memb
 	if level == pb.ReadLevel_READ_LEVEL_LOCAL {
 		return s.cfg.Membership.Members(), s.cfg.Holders.Drains().GetDrains()
 	}
-	there := s.around(ctx, false)
+	there := s.around(ctx, &peerpb.DrainsRequest{})
 	return there.running(), there.drains
 }

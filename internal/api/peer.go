@@ -112,15 +112,13 @@ func (x *peerServer) Drains(ctx context.Context, req *peerpb.DrainsRequest) (*pe
 	if req.GetCheckRoutes() {
 		x.s.checkRoutes(ctx)
 	}
-	all := x.s.cfg.Holders.Drains()
-	if group := req.GetEventsOfGroup(); group != "" {
-		all.ServerEvents = x.s.cfg.ServerEvents(group)
-	}
+	all := x.s.ownReport(req.GetEventsOfGroup(), getsOutput(ctx, req))
 	problem.Report(all, x.s.ownProblems())
 	all.Candidates = x.s.ownCandidates(ctx)
 	all.Traffic = x.s.cfg.Traffic()
 	all.Members = linkView(x.s.cfg.NodeID, x.s.cfg.Membership.Members())
 	all.AppGates = x.s.cfg.AppGates()
+	all.FormerAppGates = x.s.cfg.FormerAppGates()
 	all.ClientCertificates = x.s.cfg.ClientCertificates()
 	return all, nil
 }

@@ -89,6 +89,10 @@ type Config struct {
 	Outages func(g *pb.Group, history []*pb.Transition, level pb.ReadLevel) (map[uint64]*pb.Outage, []*pb.Outage)
 	// ServerEvents returns what this node remembers of a group's servers; nil: nothing.
 	ServerEvents func(group string) []*pb.ServerEvent
+	// FormerAppGates returns the last reports of the gates that AppGates no longer has; nil: none.
+	FormerAppGates func() []*pb.AppGateStatus
+	// Headline judges a complete status; nil: a status has no headline.
+	Headline func(*pb.StatusResponse) *pb.Headline
 	// Suspended reports whether this node takes no part in Raft; nil: never.
 	Suspended func() bool
 	// SilenceCause is the last known cause, with its remedy, of a member not answering; empty or

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/hastate/hastate/internal/engine/serverlog"
 	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -19,10 +20,8 @@ func (s *Services) nodeReports(there surroundings) []*peerpb.DrainsResponse {
 }
 
 // addUptimes adds the servers' uptimes to a status.
-func (s *Services) addUptimes(res *pb.StatusResponse, there surroundings) {
-	for _, report := range s.nodeReports(there) {
-		res.Uptimes = append(res.Uptimes, report.GetUptimes()...)
-	}
+func addUptimes(res *pb.StatusResponse, there surroundings) {
+	res.Uptimes = there.uptimes
 	slices.SortFunc(res.Uptimes, func(a, b *pb.ServerUptime) int {
 		return cmp.Or(cmp.Compare(a.GetGroup(), b.GetGroup()), cmp.Compare(a.GetNodeId(), b.GetNodeId()))
 	})
@@ -54,12 +53,9 @@ func (s *Services) addHistory(res *pb.StatusResponse, there surroundings, proble
 	}
 }
 
-// serverEvents returns the newest events of a group's servers, from this node and the others.
-func (s *Services) serverEvents(group string, others map[string]*peerpb.DrainsResponse, limit int) []*pb.ServerEvent {
-	events := s.cfg.ServerEvents(group)
-	for _, report := range others {
-		events = append(events, report.GetServerEvents()...)
-	}
+// newestServerEvents returns the newest of the events that the nodes have reported.
+func newestServerEvents(known *peerpb.DrainsResponse, limit int) []*pb.ServerEvent {
+	events := serverlog.MergeLost(known.GetServerEvents())
 	slices.SortFunc(events, func(a, b *pb.ServerEvent) int {
 		return cmp.Or(cmp.Compare(b.GetUnixMs(), a.GetUnixMs()), cmp.Compare(a.GetNodeId(), b.GetNodeId()))
 	})

@@ -49,7 +49,7 @@ const checkOrReplaceHost = "check that it is running and reachable, " +
 	"or replace the host in fleet.yaml and run 'hactl apply'"
 
 // lostHosts returns a problem for each host whose nodes are all gone, and the IDs of those nodes. It
-// leaves out a host with one node, and one about which more is known.
+// leaves out a host about which more is known, and one with a single node, except a fleet's witness.
 func lostHosts(
 	there surroundings,
 	instances []*pb.Instance,
@@ -67,20 +67,24 @@ func lostHosts(
 	for _, host := range slices.Sorted(maps.Keys(nodesOf)) {
 		nodes := nodesOf[host]
 		servers := 0
-		if host == "" || len(nodes) < 2 || slices.ContainsFunc(nodes, mayRun) {
-			continue
-		}
-		for _, id := range nodes {
-			lost[id] = true
-		}
 		for _, in := range instances {
 			if slices.Contains(nodes, in.GetNodeId()) {
 				servers++
 			}
 		}
+		isWitness := servers == 0 && len(nodesOf) < len(there.members)
+		if host == "" || len(nodes) < 2 && !isWitness || slices.ContainsFunc(nodes, mayRun) {
+			continue
+		}
+		for _, id := range nodes {
+			lost[id] = true
+		}
+		share := ""
+		if servers > 0 {
+			share = fmt.Sprintf(", with %d of the %d model servers,", servers, len(instances))
+		}
 		problems = append(problems, problem.New(problem.HostUnreachable, problem.Subject{Host: host},
-			"host %s, with %d of the %d model servers, does not respond to %s",
-			host, servers, len(instances), there.missedBy[nodes[0]]).
+			"host %s%s does not respond to %s", host, share, there.missedBy[nodes[0]]).
 			Fix("check that it is running and reachable, or replace it").FixInFleet(checkOrReplaceHost))
 	}
 	return problems, lost

@@ -35,7 +35,7 @@ func TestSingleHostWarnings(t *testing.T) {
 
 func TestLostHosts(t *testing.T) {
 	there := surroundings{missedBy: map[string]string{}}
-	// All of a is gone, b has a node left, c has only one, and d has a known cause.
+	// All of a is gone, b has a node left, c is a witness, and d has a known cause.
 	for _, id := range []string{"a1", "a2", "b1", "b2", "c1", "d1", "d2"} {
 		there.members, there.missedBy[id] = append(there.members, &pb.Member{
 			NodeId:  id,
@@ -45,9 +45,10 @@ func TestLostHosts(t *testing.T) {
 	delete(there.missedBy, "b1")
 	cause := func(id string) string { return map[string]string{"d2": "bad certificate"}[id] }
 	lines, lost := lostHosts(there, []*pb.Instance{{NodeId: "a2"}, {NodeId: "b2"}}, cause)
-	if len(lines) != 1 ||
+	if len(lines) != 2 ||
+		!strings.HasPrefix(lines[1].String(), "host c does not respond to b1:") ||
 		!strings.HasPrefix(lines[0].String(), "host a, with 1 of the 2 model servers, does not respond to b1:") ||
-		len(lost) != 2 ||
+		len(lost) != 3 ||
 		!lost["a1"] ||
 		!lost["a2"] {
 		t.Errorf("got %q, %v", lines, lost)

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/state/cause"
-	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -44,46 +43,18 @@ func (s *Services) addTraffic(res *pb.StatusResponse, there surroundings) {
 	}
 }
 
-// addAppGates lists each application gate once.
-func (s *Services) addAppGates(res *pb.StatusResponse, there surroundings) {
-	all := s.cfg.AppGates()
-	for _, response := range there.responses {
-		all = append(all, response.GetAppGates()...)
-	}
-	identity := func(a, b *pb.AppGateStatus) int {
-		return cmp.Or(
-			cmp.Compare(a.GetName(), b.GetName()),
-			cmp.Compare(a.GetCertificateId(), b.GetCertificateId()),
-			cmp.Compare(a.GetId(), b.GetId()),
-		)
-	}
-	slices.SortFunc(all, func(a, b *pb.AppGateStatus) int {
-		return cmp.Or(identity(a, b), cmp.Compare(a.GetReportedAgoMs(), b.GetReportedAgoMs()))
-	})
-	res.AppGates = slices.CompactFunc(all, func(a, b *pb.AppGateStatus) bool { return identity(a, b) == 0 })
-	for _, gate := range res.GetAppGates() {
-		if err := feature.CheckVersion("the application gate at "+gate.GetAddress(), gate.GetVersion()); err != nil {
-			res.Warnings = append(res.Warnings, err.Error())
-		}
-	}
-}
-
-// leaseLosses warns of leases that were lost recently, or is empty. One failover from a dead host
-// needs no warning: status names the host.
+// leaseLosses warns of leases that running nodes have lost recently, or is empty. A lost host needs no
+// warning: status names it for as long as it is away.
 func leaseLosses(history []*pb.Transition) string {
 	lost := slices.DeleteFunc(slices.Clone(history), func(t *pb.Transition) bool {
-		return !cause.OfTransition(t).NodeLost() ||
-			time.Since(time.UnixMilli(t.GetGrantedUnixMs())) > leaseLossMinutes*time.Minute
+		why := cause.OfTransition(t)
+		wasRunning := why == cause.NotRenewed || why == cause.LeaseExpired && t.GetFrom() == t.GetTo()
+		return !wasRunning || time.Since(time.UnixMilli(t.GetGrantedUnixMs())) > leaseLossMinutes*time.Minute
 	})
 	if len(lost) == 0 {
 		return ""
 	}
 	last := lost[0]
-	why := cause.OfTransition(last)
-	running := why == cause.NotRenewed || why == cause.LeaseExpired && last.GetFrom() == last.GetTo()
-	if len(lost) == 1 && !running {
-		return ""
-	}
 	return fmt.Sprintf("group %s: lease losses in the last %d minutes: %d, most recently on %s (%s): "+
 		"check the nodes' disks, network and CPU",
 		last.GetGroup(), leaseLossMinutes, len(lost), last.GetFrom(), last.GetReason())

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -47,6 +48,7 @@ type world struct {
 	apply    func(*pb.Command) (*pb.Result, error)
 	moves    []string
 	draining []*pb.Drain
+	warnings []string
 	// cancelled were taken back.
 	cancelled []*pb.Transition
 	holders   map[string]Holder
@@ -211,7 +213,7 @@ func (w *world) For(group string) (Holder, bool) {
 func (w *world) Drains() *peerpb.DrainsResponse {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return &peerpb.DrainsResponse{Drains: w.draining, Cancelled: w.cancelled}
+	return &peerpb.DrainsResponse{Drains: w.draining, Cancelled: w.cancelled, Warnings: slices.Clone(w.warnings)}
 }
 
 type fakeHolder struct{ holds bool }

@@ -132,11 +132,11 @@ func (x *GetRoutesResponse) GetMembers() []string {
 
 type ReportAppGateRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The node takes id, name, version and traffic from it.
+	// The node takes id, name, version, traffic and running from it.
 	Gate *v1.AppGateStatus `protobuf:"bytes,1,opt,name=gate,proto3" json:"gate,omitempty"`
 	// The requests that have ended since the last report, by group.
 	Counts map[string]*v1.RequestCounts `protobuf:"bytes,2,rep,name=counts,proto3" json:"counts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Set in the last report of a process.
+	// Set in the last report of a process to this node.
 	Stopped bool `protobuf:"varint,3,opt,name=stopped,proto3" json:"stopped,omitempty"`
 	// What the gate's metrics have gained since the last report. The node adds that to its own.
 	Metrics []*MetricIncrease `protobuf:"bytes,4,rep,name=metrics,proto3" json:"metrics,omitempty"`

@@ -2969,6 +2969,8 @@ type DrainsRequest struct {
 	CheckRoutes bool `protobuf:"varint,1,opt,name=check_routes,json=checkRoutes,proto3" json:"check_routes,omitempty"`
 	// The group whose server_events are wanted, if any.
 	EventsOfGroup string `protobuf:"bytes,80,opt,name=events_of_group,json=eventsOfGroup,proto3" json:"events_of_group,omitempty"`
+	// As in StatusRequest. A node that does not know ServerEvent.output would pass it on to any caller.
+	WithOutput    bool `protobuf:"varint,81,opt,name=with_output,json=withOutput,proto3" json:"with_output,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3017,6 +3019,13 @@ func (x *DrainsRequest) GetEventsOfGroup() string {
 	return ""
 }
 
+func (x *DrainsRequest) GetWithOutput() bool {
+	if x != nil {
+		return x.WithOutput
+	}
+	return false
+}
+
 type DrainsResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Drains []*v1.Drain            `protobuf:"bytes,1,rep,name=drains,proto3" json:"drains,omitempty"`
@@ -3038,6 +3047,8 @@ type DrainsResponse struct {
 	SpareMoves    []*v1.SpareMove     `protobuf:"bytes,45,rep,name=spare_moves,json=spareMoves,proto3" json:"spare_moves,omitempty"`
 	// The application gates that report to this node.
 	AppGates []*v1.AppGateStatus `protobuf:"bytes,60,rep,name=app_gates,json=appGates,proto3" json:"app_gates,omitempty"`
+	// The last reports of those that no longer do.
+	FormerAppGates []*v1.AppGateStatus `protobuf:"bytes,61,rep,name=former_app_gates,json=formerAppGates,proto3" json:"former_app_gates,omitempty"`
 	// The revision.json that the node has started with, if it is the own node of a fleet's host.
 	FleetRevision []byte `protobuf:"bytes,70,opt,name=fleet_revision,json=fleetRevision,proto3" json:"fleet_revision,omitempty"`
 	// Of the node's own model servers.
@@ -3156,6 +3167,13 @@ func (x *DrainsResponse) GetSpareMoves() []*v1.SpareMove {
 func (x *DrainsResponse) GetAppGates() []*v1.AppGateStatus {
 	if x != nil {
 		return x.AppGates
+	}
+	return nil
+}
+
+func (x *DrainsResponse) GetFormerAppGates() []*v1.AppGateStatus {
+	if x != nil {
+		return x.FormerAppGates
 	}
 	return nil
 }
@@ -4106,10 +4124,13 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\"E\n" +
 	"\x13CancelDrainResponse\x12\x16\n" +
 	"\x06serves\x18\x01 \x01(\bR\x06serves\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"Z\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"{\n" +
 	"\rDrainsRequest\x12!\n" +
 	"\fcheck_routes\x18\x01 \x01(\bR\vcheckRoutes\x12&\n" +
-	"\x0fevents_of_group\x18P \x01(\tR\reventsOfGroup\"\xd7\t\n" +
+	"\x0fevents_of_group\x18P \x01(\tR\reventsOfGroup\x12\x1f\n" +
+	"\vwith_output\x18Q \x01(\bR\n" +
+	"withOutput\"\x9c\n" +
+	"\n" +
 	"\x0eDrainsResponse\x12)\n" +
 	"\x06drains\x18\x01 \x03(\v2\x11.hastate.v1.DrainR\x06drains\x124\n" +
 	"\tcancelled\x18\x02 \x03(\v2\x16.hastate.v1.TransitionR\tcancelled\x12\x1a\n" +
@@ -4124,7 +4145,8 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x0eresume_support\x18# \x03(\v2\x19.hastate.v1.ResumeSupportR\rresumeSupport\x126\n" +
 	"\vspare_moves\x18- \x03(\v2\x15.hastate.v1.SpareMoveR\n" +
 	"spareMoves\x126\n" +
-	"\tapp_gates\x18< \x03(\v2\x19.hastate.v1.AppGateStatusR\bappGates\x12%\n" +
+	"\tapp_gates\x18< \x03(\v2\x19.hastate.v1.AppGateStatusR\bappGates\x12C\n" +
+	"\x10former_app_gates\x18= \x03(\v2\x19.hastate.v1.AppGateStatusR\x0eformerAppGates\x12%\n" +
 	"\x0efleet_revision\x18F \x01(\fR\rfleetRevision\x122\n" +
 	"\auptimes\x18P \x03(\v2\x18.hastate.v1.ServerUptimeR\auptimes\x12<\n" +
 	"\rserver_events\x18Q \x03(\v2\x17.hastate.v1.ServerEventR\fserverEvents\x12T\n" +
@@ -4332,60 +4354,61 @@ var file_hastate_v1_internal_proto_depIdxs = []int32{
 	61, // 33: hastate.v1.DrainsResponse.resume_support:type_name -> hastate.v1.ResumeSupport
 	62, // 34: hastate.v1.DrainsResponse.spare_moves:type_name -> hastate.v1.SpareMove
 	63, // 35: hastate.v1.DrainsResponse.app_gates:type_name -> hastate.v1.AppGateStatus
-	64, // 36: hastate.v1.DrainsResponse.uptimes:type_name -> hastate.v1.ServerUptime
-	65, // 37: hastate.v1.DrainsResponse.server_events:type_name -> hastate.v1.ServerEvent
-	52, // 38: hastate.v1.DrainsResponse.problem_starts:type_name -> hastate.v1.DrainsResponse.ProblemStartsEntry
-	40, // 39: hastate.v1.DrainsResponse.reported_problems:type_name -> hastate.v1.ReportedProblem
-	66, // 40: hastate.v1.DrainsResponse.client_certificates:type_name -> hastate.v1.ClientCertificate
-	67, // 41: hastate.v1.ReportedProblem.problem:type_name -> hastate.v1.Problem
-	68, // 42: hastate.v1.ForwardRequest.Item.command:type_name -> hastate.v1.Command
-	69, // 43: hastate.v1.ForwardResponse.Item.result:type_name -> hastate.v1.Result
-	29, // 44: hastate.v1.DrainsResponse.CandidatesEntry.value:type_name -> hastate.v1.CanvassResponse
-	5,  // 45: hastate.v1.RaftService.Heartbeat:input_type -> hastate.v1.HeartbeatRequest
-	3,  // 46: hastate.v1.RaftService.AppendEntries:input_type -> hastate.v1.AppendEntriesRequest
-	7,  // 47: hastate.v1.RaftService.AppendPipeline:input_type -> hastate.v1.AppendPipelineRequest
-	9,  // 48: hastate.v1.RaftService.RequestVote:input_type -> hastate.v1.RequestVoteRequest
-	11, // 49: hastate.v1.RaftService.RequestPreVote:input_type -> hastate.v1.RequestPreVoteRequest
-	13, // 50: hastate.v1.RaftService.TimeoutNow:input_type -> hastate.v1.TimeoutNowRequest
-	15, // 51: hastate.v1.RaftService.InstallSnapshot:input_type -> hastate.v1.InstallSnapshotRequest
-	18, // 52: hastate.v1.PeerService.Hello:input_type -> hastate.v1.HelloRequest
-	22, // 53: hastate.v1.PeerService.Join:input_type -> hastate.v1.JoinRequest
-	24, // 54: hastate.v1.PeerService.Forward:input_type -> hastate.v1.ForwardRequest
-	26, // 55: hastate.v1.PeerService.ReadIndex:input_type -> hastate.v1.ReadIndexRequest
-	28, // 56: hastate.v1.PeerService.Canvass:input_type -> hastate.v1.CanvassRequest
-	30, // 57: hastate.v1.PeerService.Nominate:input_type -> hastate.v1.NominateRequest
-	32, // 58: hastate.v1.PeerService.Granted:input_type -> hastate.v1.GrantedRequest
-	34, // 59: hastate.v1.PeerService.Fence:input_type -> hastate.v1.FenceRequest
-	36, // 60: hastate.v1.PeerService.CancelDrain:input_type -> hastate.v1.CancelDrainRequest
-	38, // 61: hastate.v1.PeerService.Drains:input_type -> hastate.v1.DrainsRequest
-	41, // 62: hastate.v1.RankService.OrderRank:input_type -> hastate.v1.OrderRankRequest
-	43, // 63: hastate.v1.GateHealthService.ReportHealth:input_type -> hastate.v1.ReportHealthRequest
-	45, // 64: hastate.v1.SpaceService.MeasureSpace:input_type -> hastate.v1.MeasureSpaceRequest
-	6,  // 65: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
-	4,  // 66: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
-	8,  // 67: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
-	10, // 68: hastate.v1.RaftService.RequestVote:output_type -> hastate.v1.RequestVoteResponse
-	12, // 69: hastate.v1.RaftService.RequestPreVote:output_type -> hastate.v1.RequestPreVoteResponse
-	14, // 70: hastate.v1.RaftService.TimeoutNow:output_type -> hastate.v1.TimeoutNowResponse
-	17, // 71: hastate.v1.RaftService.InstallSnapshot:output_type -> hastate.v1.InstallSnapshotResponse
-	21, // 72: hastate.v1.PeerService.Hello:output_type -> hastate.v1.HelloResponse
-	23, // 73: hastate.v1.PeerService.Join:output_type -> hastate.v1.JoinResponse
-	25, // 74: hastate.v1.PeerService.Forward:output_type -> hastate.v1.ForwardResponse
-	27, // 75: hastate.v1.PeerService.ReadIndex:output_type -> hastate.v1.ReadIndexResponse
-	29, // 76: hastate.v1.PeerService.Canvass:output_type -> hastate.v1.CanvassResponse
-	31, // 77: hastate.v1.PeerService.Nominate:output_type -> hastate.v1.NominateResponse
-	33, // 78: hastate.v1.PeerService.Granted:output_type -> hastate.v1.GrantedResponse
-	35, // 79: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
-	37, // 80: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
-	39, // 81: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
-	42, // 82: hastate.v1.RankService.OrderRank:output_type -> hastate.v1.OrderRankResponse
-	44, // 83: hastate.v1.GateHealthService.ReportHealth:output_type -> hastate.v1.ReportHealthResponse
-	46, // 84: hastate.v1.SpaceService.MeasureSpace:output_type -> hastate.v1.MeasureSpaceResponse
-	65, // [65:85] is the sub-list for method output_type
-	45, // [45:65] is the sub-list for method input_type
-	45, // [45:45] is the sub-list for extension type_name
-	45, // [45:45] is the sub-list for extension extendee
-	0,  // [0:45] is the sub-list for field type_name
+	63, // 36: hastate.v1.DrainsResponse.former_app_gates:type_name -> hastate.v1.AppGateStatus
+	64, // 37: hastate.v1.DrainsResponse.uptimes:type_name -> hastate.v1.ServerUptime
+	65, // 38: hastate.v1.DrainsResponse.server_events:type_name -> hastate.v1.ServerEvent
+	52, // 39: hastate.v1.DrainsResponse.problem_starts:type_name -> hastate.v1.DrainsResponse.ProblemStartsEntry
+	40, // 40: hastate.v1.DrainsResponse.reported_problems:type_name -> hastate.v1.ReportedProblem
+	66, // 41: hastate.v1.DrainsResponse.client_certificates:type_name -> hastate.v1.ClientCertificate
+	67, // 42: hastate.v1.ReportedProblem.problem:type_name -> hastate.v1.Problem
+	68, // 43: hastate.v1.ForwardRequest.Item.command:type_name -> hastate.v1.Command
+	69, // 44: hastate.v1.ForwardResponse.Item.result:type_name -> hastate.v1.Result
+	29, // 45: hastate.v1.DrainsResponse.CandidatesEntry.value:type_name -> hastate.v1.CanvassResponse
+	5,  // 46: hastate.v1.RaftService.Heartbeat:input_type -> hastate.v1.HeartbeatRequest
+	3,  // 47: hastate.v1.RaftService.AppendEntries:input_type -> hastate.v1.AppendEntriesRequest
+	7,  // 48: hastate.v1.RaftService.AppendPipeline:input_type -> hastate.v1.AppendPipelineRequest
+	9,  // 49: hastate.v1.RaftService.RequestVote:input_type -> hastate.v1.RequestVoteRequest
+	11, // 50: hastate.v1.RaftService.RequestPreVote:input_type -> hastate.v1.RequestPreVoteRequest
+	13, // 51: hastate.v1.RaftService.TimeoutNow:input_type -> hastate.v1.TimeoutNowRequest
+	15, // 52: hastate.v1.RaftService.InstallSnapshot:input_type -> hastate.v1.InstallSnapshotRequest
+	18, // 53: hastate.v1.PeerService.Hello:input_type -> hastate.v1.HelloRequest
+	22, // 54: hastate.v1.PeerService.Join:input_type -> hastate.v1.JoinRequest
+	24, // 55: hastate.v1.PeerService.Forward:input_type -> hastate.v1.ForwardRequest
+	26, // 56: hastate.v1.PeerService.ReadIndex:input_type -> hastate.v1.ReadIndexRequest
+	28, // 57: hastate.v1.PeerService.Canvass:input_type -> hastate.v1.CanvassRequest
+	30, // 58: hastate.v1.PeerService.Nominate:input_type -> hastate.v1.NominateRequest
+	32, // 59: hastate.v1.PeerService.Granted:input_type -> hastate.v1.GrantedRequest
+	34, // 60: hastate.v1.PeerService.Fence:input_type -> hastate.v1.FenceRequest
+	36, // 61: hastate.v1.PeerService.CancelDrain:input_type -> hastate.v1.CancelDrainRequest
+	38, // 62: hastate.v1.PeerService.Drains:input_type -> hastate.v1.DrainsRequest
+	41, // 63: hastate.v1.RankService.OrderRank:input_type -> hastate.v1.OrderRankRequest
+	43, // 64: hastate.v1.GateHealthService.ReportHealth:input_type -> hastate.v1.ReportHealthRequest
+	45, // 65: hastate.v1.SpaceService.MeasureSpace:input_type -> hastate.v1.MeasureSpaceRequest
+	6,  // 66: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
+	4,  // 67: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
+	8,  // 68: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
+	10, // 69: hastate.v1.RaftService.RequestVote:output_type -> hastate.v1.RequestVoteResponse
+	12, // 70: hastate.v1.RaftService.RequestPreVote:output_type -> hastate.v1.RequestPreVoteResponse
+	14, // 71: hastate.v1.RaftService.TimeoutNow:output_type -> hastate.v1.TimeoutNowResponse
+	17, // 72: hastate.v1.RaftService.InstallSnapshot:output_type -> hastate.v1.InstallSnapshotResponse
+	21, // 73: hastate.v1.PeerService.Hello:output_type -> hastate.v1.HelloResponse
+	23, // 74: hastate.v1.PeerService.Join:output_type -> hastate.v1.JoinResponse
+	25, // 75: hastate.v1.PeerService.Forward:output_type -> hastate.v1.ForwardResponse
+	27, // 76: hastate.v1.PeerService.ReadIndex:output_type -> hastate.v1.ReadIndexResponse
+	29, // 77: hastate.v1.PeerService.Canvass:output_type -> hastate.v1.CanvassResponse
+	31, // 78: hastate.v1.PeerService.Nominate:output_type -> hastate.v1.NominateResponse
+	33, // 79: hastate.v1.PeerService.Granted:output_type -> hastate.v1.GrantedResponse
+	35, // 80: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
+	37, // 81: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
+	39, // 82: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
+	42, // 83: hastate.v1.RankService.OrderRank:output_type -> hastate.v1.OrderRankResponse
+	44, // 84: hastate.v1.GateHealthService.ReportHealth:output_type -> hastate.v1.ReportHealthResponse
+	46, // 85: hastate.v1.SpaceService.MeasureSpace:output_type -> hastate.v1.MeasureSpaceResponse
+	66, // [66:86] is the sub-list for method output_type
+	46, // [46:66] is the sub-list for method input_type
+	46, // [46:46] is the sub-list for extension type_name
+	46, // [46:46] is the sub-list for extension extendee
+	0,  // [0:46] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_internal_proto_init() }

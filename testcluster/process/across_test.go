@@ -214,7 +214,7 @@ func TestAcross_RanksRestartTogether(t *testing.T) {
 		f.awaitServing()
 		f.expectRestarts(uint32(round + 1))
 		f.awaitStatus([]string{"rank 0: killed by signal 9", "rank 1 on " + f.at[1] +
-			": killed by signal 9 (killed); its last words: joined the head"}[rank])
+			": killed by signal 9 (killed)"}[rank], "last lines of")
 	}
 
 	// It needs no quorum.

@@ -129,7 +129,7 @@ func TestHactlDebug_HasTheHistoryAndNoSecret(t *testing.T) {
 		hit(t, chatEngine(t, host), syscall.SIGKILL)
 		awaitOutput(fmt.Sprintf(`(?s)(%s +crashed +\d+s .*){%d}`, server, crashes), "history", "chat")
 	}
-	awaitOutput(`problem: `+server+`: its model server of group chat has crashed 3 times.*`+planted, "status")
+	awaitOutput(`problem: `+server+`: its model server of group chat has crashed 3 times(?s:.*)`+planted, "status")
 	awaitOutput(server+` +chat +\d+s +3 `, "status", "-o", "wide")
 
 	path := filepath.Join(t.TempDir(), "report.tar.gz")
@@ -143,7 +143,7 @@ func TestHactlDebug_HasTheHistoryAndNoSecret(t *testing.T) {
 	for name, want := range map[string]string{
 		"versions.txt":                        "node " + server,
 		"status.json":                         "has crashed 3 times",
-		"groups/chat/history.json":            "exit code 1: ValueError",
+		"groups/chat/history.json":            "exit code 1",
 		"groups/chat/trend.json":              "header",
 		"nodes/" + server + "/status.json":    "raft_state",
 		"nodes/" + server + "/metrics.txt":    `hastate_child_starts_total{group="chat"} 4`,

@@ -119,6 +119,8 @@ func (s *Server) boundedTraffic(said *pb.GateTraffic) *pb.GateTraffic {
 				Outcome: input.Clean(row.GetOutcome(), maxText),
 				Reason:  input.Clean(row.GetReason(), maxText),
 				Count:   min(row.GetCount(), maxCount),
+
+				LatestAgoSeconds: row.GetLatestAgoSeconds(),
 			})
 		}
 	}

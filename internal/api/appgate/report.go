@@ -22,6 +22,8 @@ const (
 	resendFor = 2 * time.Minute
 	// maxUnconfirmed bounds those reports. Beyond it, the counts wait in the meter.
 	maxUnconfirmed = 16
+	// leaveTimeout is how long a report waits for leaveOthers.
+	leaveTimeout = 250 * time.Millisecond
 )
 
 // reporter sends the gate's request counts and metrics to one member at a time.
@@ -33,6 +35,8 @@ type reporter struct {
 	sequence uint64
 	// to is the member that got it. follower.mu guards it.
 	to *member
+	// listedAt has the addresses of the members that may still expect reports.
+	listedAt map[string]bool
 	// resending has a goroutine for each unconfirmed report, and unconfirmed counts them.
 	resending   sync.WaitGroup
 	unconfirmed atomic.Int32
@@ -40,16 +44,23 @@ type reporter struct {
 	finishing chan struct{}
 }
 
-func newReporter() *reporter { return &reporter{id: rand.Text(), finishing: make(chan struct{})} }
+func newReporter() *reporter {
+	return &reporter{id: rand.Text(), listedAt: map[string]bool{}, finishing: make(chan struct{})}
+}
 
 // report returns whether the gate has had requests since the last call.
 func (r *reporter) report(ctx context.Context, stopped bool) (busy bool) {
-	busy = len(r.meter.InFlight()) > 0
+	var running uint64
+	for _, count := range r.meter.InFlight() {
+		running += count
+	}
+	busy = running > 0
 	to, found := r.recipient()
 	if !found {
 		return busy
 	}
 
+	r.leaveOthers(ctx, to.address)
 	r.sequence++
 	req := &peerpb.ReportAppGateRequest{
 		Gate: &pb.AppGateStatus{
@@ -57,6 +68,7 @@ func (r *reporter) report(ctx context.Context, stopped bool) (busy bool) {
 			Name:    r.cfg.Name,
 			Version: build.Version(),
 			Traffic: r.meter.LastMinute(),
+			Running: running,
 		},
 		Stopped:  stopped,
 		Sequence: r.sequence,
@@ -83,6 +95,33 @@ func (r *reporter) report(ctx context.Context, stopped bool) (busy bool) {
 		})
 	}
 	return busy || hasCounts
+}
+
+// leaveOthers tells the earlier recipients that the gate now reports to the member at address. They
+// would otherwise take it for silent whenever that member does not respond.
+func (r *reporter) leaveOthers(ctx context.Context, address string) {
+	r.listedAt[address] = true
+	earlier := map[string]peerpb.AppGateServiceClient{}
+	r.mu.Lock()
+	for _, m := range r.responding() {
+		if r.listedAt[m.address] && m.address != address {
+			earlier[m.address] = m.client
+		}
+	}
+	r.mu.Unlock()
+
+	ctx, cancel := context.WithTimeout(ctx, leaveTimeout)
+	defer cancel()
+	req := &peerpb.ReportAppGateRequest{
+		Gate:     &pb.AppGateStatus{Id: r.id, Name: r.cfg.Name, Version: build.Version()},
+		Stopped:  true,
+		Sequence: r.sequence,
+	}
+	for other, client := range earlier {
+		if r.send(ctx, client, req) {
+			delete(r.listedAt, other)
+		}
+	}
 }
 
 func (r *reporter) send(

@@ -9,14 +9,13 @@ import (
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
-	"maps"
+	"math"
 	"net"
 	"strconv"
 	"sync"
 	"time"
 
 	"google.golang.org/grpc/peer"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/api/rpc"
@@ -45,9 +44,8 @@ const (
 	// passes of a certificate whose CA is no longer trusted.
 	passLife = 24 * time.Hour
 
-	// reportInterval is how often a gate reports, and listedFor how long it stays in status without
-	// that.
-	reportInterval, listedFor = 2 * time.Second, 10 * time.Second
+	// reportInterval is how often a gate reports.
+	reportInterval = 2 * time.Second
 	// maxListed bounds the gates of one certificate that a member lists, and maxCount each count in
 	// a report.
 	maxListed, maxCount = 256, 1 << 24
@@ -97,11 +95,6 @@ func (s snapshot) isDue() bool {
 	default:
 		return time.Since(s.at) >= max(minAge, maxTableAge)
 	}
-}
-
-type report struct {
-	at     time.Time
-	status *pb.AppGateStatus
 }
 
 func (s *Server) snapshot() snapshot {
@@ -177,6 +170,10 @@ func (s *Server) ReportAppGate(
 		Name:    input.Clean(said.GetName(), maxText),
 		Version: input.Clean(said.GetVersion(), maxText),
 		Traffic: s.boundedTraffic(said.GetTraffic()),
+		Running: said.GetRunning(),
+		Left:    req.GetStopped(),
+
+		UptimeMs: min(req.GetSequence(), math.MaxUint32) * clock.Millis(reportInterval),
 	}
 	if from, ok := peer.FromContext(ctx); ok {
 		status.Address, _, _ = net.SplitHostPort(from.Addr.String())
@@ -188,52 +185,11 @@ func (s *Server) ReportAppGate(
 
 	// An older gate is listed too, so that status can warn of it.
 	if !req.GetResent() {
-		s.record(status, req.GetStopped())
+		s.record(status)
 	}
 	if err := feature.CheckVersion("this gate", status.GetVersion()); err != nil {
 		return nil, fmt.Errorf("%w: %w", hastate.ErrPrecondition, err)
 	}
 	s.count(status, req)
 	return &peerpb.ReportAppGateResponse{}, nil
-}
-
-func (s *Server) record(status *pb.AppGateStatus, stopped bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.expire()
-	if s.gates == nil {
-		s.gates = map[string]map[string]report{}
-	}
-	own := s.gates[status.GetCertificateId()]
-	if own == nil {
-		own = map[string]report{}
-		s.gates[status.GetCertificateId()] = own
-	}
-	delete(own, status.GetId())
-	if !stopped && len(own) < maxListed {
-		own[status.GetId()] = report{time.Now(), status}
-	}
-}
-
-// expire needs mu.
-func (s *Server) expire() {
-	maps.DeleteFunc(s.gates, func(_ string, own map[string]report) bool {
-		maps.DeleteFunc(own, func(_ string, r report) bool { return time.Since(r.at) > listedFor })
-		return len(own) == 0
-	})
-}
-
-// List returns the gates that report to this member, in no order.
-func (s *Server) List() (list []*pb.AppGateStatus) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.expire()
-	for _, own := range s.gates {
-		for _, r := range own {
-			status := proto.CloneOf(r.status)
-			status.ReportedAgoMs = clock.Millis(time.Since(r.at))
-			list = append(list, status)
-		}
-	}
-	return list
 }

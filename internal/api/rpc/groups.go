@@ -135,6 +135,9 @@ func (c *Caller) tailorReply(reply any) {
 			r.Warnings = nil
 			r.ResumeSupport = nil
 			r.AppGates = nil
+			r.SilentAppGates = nil
+			r.Headline = nil
+			r.Rollouts = nil
 			hideKeyNames(r.GetGates())
 			r.Fleet = nil
 			r.DrainedHosts = nil

@@ -5,6 +5,8 @@ package rpc
 import (
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/hastate/hastate/internal/security/auth"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -21,12 +23,15 @@ func TestTailorReply_HidesKeyNamesFromApplications(t *testing.T) {
 
 func TestTailorReply_HidesProblemsAndCrashesFromApplications(t *testing.T) {
 	status := &pb.StatusResponse{
+		Headline:           &pb.Headline{Text: "Clients of billing are not served"},
+		SilentAppGates:     []*pb.AppGateStatus{{Name: "billing"}},
+		Rollouts:           []*pb.Rollout{{Group: "billing"}},
 		ProblemSinceUnixMs: map[string]int64{`most requests with key "billing" were refused`: 1},
 		Uptimes:            []*pb.ServerUptime{{LastEvent: &pb.ServerEvent{Reason: "ValueError: a prompt"}}},
 	}
 	caller := &Caller{who: auth.Principal{Role: auth.App}}
 	caller.tailorReply(status)
-	if len(status.GetProblemSinceUnixMs()) > 0 || len(status.GetUptimes()) > 0 {
+	if proto.Size(status) > 0 {
 		t.Errorf("the application gets %v", status)
 	}
 }

@@ -344,13 +344,14 @@ func (c *Child) Run(ctx context.Context) error {
 			c.history.Stopped("it rejected a retired flag, and starts again without it")
 			continue
 		}
-		c.noteCrash(how)
+		quote := c.noteCrash(how)
 		c.cfg.Check.Soon()
 		if c.cfg.Once {
+			how.Reason += quote // the node exits with it
 			return how
 		}
 		if c.gpus != nil {
-			c.log.Warn("the spare's model server exited", "reason", how.Reason)
+			c.log.Warn("the spare's model server exited", "reason", how.Reason+quote)
 			c.update(func(s *State) {
 				s.Suspended = true
 				s.Reason = how.Reason
@@ -358,15 +359,15 @@ func (c *Child) Run(ctx context.Context) error {
 			continue
 		}
 		wait, loop := rules.ended(time.Now(), rand.Float64()) //nolint:gosec // it is no secret
-		c.rest(ctx, how, wait, loop)
+		c.rest(ctx, how, quote, wait, loop)
 	}
 	return nil
 }
 
-// rest waits between two lives.
-func (c *Child) rest(ctx context.Context, how *EndedError, wait time.Duration, loop bool) {
+// rest waits between two lives. quote is for the log.
+func (c *Child) rest(ctx context.Context, how *EndedError, quote string, wait time.Duration, loop bool) {
 	phase := Gone
-	reason := how.Reason
+	again := ""
 	next := fmt.Sprintf("; restarting in %v", wait.Round(time.Millisecond))
 	if loop {
 		phase = Failed
@@ -374,7 +375,7 @@ func (c *Child) rest(ctx context.Context, how *EndedError, wait time.Duration, l
 		if how.Code == 0 { // a daemon ends so and prints nothing, others after an error that they print
 			advice += ", and whether its command stays in the foreground"
 		}
-		reason = fmt.Sprintf("%s, %d times within %v: %s", how.Reason, c.cfg.Crashes, c.cfg.Window, advice)
+		again = fmt.Sprintf(", %d times within %v: %s", c.cfg.Crashes, c.cfg.Window, advice)
 		next = fmt.Sprintf("; restarting in %v, or when hanode gets SIGUSR1 or the group has no primary", wait)
 		if c.isHead() {
 			next = fmt.Sprintf(
@@ -383,8 +384,7 @@ func (c *Child) rest(ctx context.Context, how *EndedError, wait time.Duration, l
 			)
 		}
 	}
-	reason += next
-	c.log.Warn("the model server exited", "reason", reason)
+	c.log.Warn("the model server exited", "reason", how.Reason+quote+again+next)
 	c.mu.Lock()
 	if c.fresh { // it was not this model that has ended
 		c.mu.Unlock()
@@ -396,7 +396,7 @@ func (c *Child) rest(ctx context.Context, how *EndedError, wait time.Duration, l
 	}
 	c.set(func(s *State) {
 		s.Phase = phase
-		s.Reason = reason
+		s.Reason = how.Reason + again + next
 		s.Next = next
 	})
 	c.mu.Unlock()

@@ -45,7 +45,7 @@ func TestRun_CrashLoop(t *testing.T) {
 	if waited := time.Since(begin); waited < firstWait/2+firstWait {
 		t.Errorf("three lives within %v: there is no back-off", waited)
 	}
-	if failed.Life != 3 || !strings.Contains(failed.Reason, "exit code 3 (last), 3 times within 1h0m0s") {
+	if failed.Life != 3 || !strings.Contains(failed.Reason, "exit code 3, 3 times within 1h0m0s") {
 		t.Errorf("it is %+v", failed)
 	}
 	s.Again()

@@ -217,7 +217,7 @@ func (c *Child) supervise(ctx context.Context, l *life, outdated bool) (how *End
 		c.noteRankExit(how.Reason)
 	}
 	if ended.killedFailing {
-		c.history.Crashed(ended.Reason, true)
+		c.history.Crashed(ended.Reason, c.tail.excerpt(), true)
 	} else if ordered {
 		c.history.Stopped(ended.Reason)
 	}

@@ -121,7 +121,7 @@ func TestUse_AfterACrashLoop(t *testing.T) {
 	over, cancel := context.WithCancel(t.Context())
 	cancel()
 	rests := func() Phase {
-		c.rest(over, &EndedError{}, time.Hour, true)
+		c.rest(over, &EndedError{}, "", time.Hour, true)
 		s, _ := c.State()
 		return s.Phase
 	}

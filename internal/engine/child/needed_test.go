@@ -29,7 +29,7 @@ func TestRestartWhenNeeded(t *testing.T) {
 			defer time.AfterFunc(c.neededAfter, func() { needed.Store(true) }).Stop()
 			go child.RestartWhenNeeded(ctx, needed.Load)
 			began := time.Now()
-			child.rest(ctx, &EndedError{Code: 1}, DefaultWindow, true)
+			child.rest(ctx, &EndedError{Code: 1}, "", DefaultWindow, true)
 			if waited := time.Since(began); waited != c.want {
 				t.Errorf("%s: waited %v, want %v", name, waited, c.want)
 			}

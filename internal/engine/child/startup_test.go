@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-func TestCrashLoop_NamesTheCause(t *testing.T) {
+func TestFailedStart_NamesTheCauseOnlyOnItsHost(t *testing.T) {
 	for output, cause := range map[string]string{
 		`loading\n\033[31mgguf: failed to open /m.gguf\033[0m\nmain: exiting due to model loading error`: "gguf: failed to open /m.gguf",
 		`(core) ValueError: no memory for the cache\n  File x\n` +
@@ -19,11 +19,12 @@ func TestCrashLoop_NamesTheCause(t *testing.T) {
 		`usage: server\nunknown flag -x\n\n`: "unknown flag -x",
 	} {
 		s := run(t, "printf '"+output+"'; exit 1", func(c *Config) { c.Crashes = 1 })
-		if reason := s.phase(Failed, 1).Reason; !strings.Contains(reason, "exit code 1 ("+cause+")") {
-			t.Errorf("reason %q, want the cause %q", reason, cause)
+		if reason := s.phase(Failed, 1).Reason; strings.Contains(reason, cause) {
+			t.Errorf("the reason %q quotes the server", reason)
 		}
 		got := s.Startup()
-		if got.Up || !strings.Contains(got.Failure, cause) || !strings.Contains(strings.Join(got.Output, "\n"), cause) {
+		if got.Up || !strings.Contains(got.Failure, "exit code 1 ("+cause+")") ||
+			!strings.Contains(strings.Join(got.Output, "\n"), cause) {
 			t.Errorf("startup %+v, want the cause %q", got, cause)
 		}
 	}

@@ -89,7 +89,7 @@ func (c *Child) Obey(sender string, order *peerpb.OrderRankRequest) (*peerpb.Ord
 	if w.exit != "" {
 		state.Exit = w.exit
 		state.ExitAgeUs = time.Since(w.exitedAt).Microseconds()
-		state.Output = lastLines(c.tail.lines())
+		state.Output = c.tail.excerpt()
 	}
 	return state, nil
 }
@@ -154,11 +154,10 @@ func (c *Child) noteRankExit(reason string) {
 	if c.worker.exit == "" {
 		c.worker.exitedAt = time.Now()
 	}
-	c.worker.exit = c.withLastWords(reason)
+	c.worker.exit = reason
 }
 
-// withLastWords adds the likely cause to the reason for an exit. A worker has no API, so its output
-// does not have the clients' prompts.
+// withLastWords adds the likely cause to the reason for an exit, for the node's log.
 func (c *Child) withLastWords(reason string) string {
 	lines := c.tail.lines()
 	if words := cmp.Or(exceptionIn(lines), lastError(lastLines(lines))); words != "" {

@@ -50,6 +50,8 @@ type Event struct {
 	Kind     string
 	Reason   string
 	Returned time.Time
+	// Output is an Excerpt, which may hold a prompt.
+	Output []string `json:",omitempty"`
 }
 
 // Log records a History. Its zero value is empty, and it is safe for concurrent use.
@@ -76,22 +78,22 @@ func (l *Log) Started() {
 func (l *Log) Stopped(reason string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.exited(Stopped, reason)
+	l.exited(Stopped, reason, nil)
 }
 
 // Crashed records any other exit. wasUp is false for a failed start, which Problems does not count:
 // status reports that for as long as it lasts.
-func (l *Log) Crashed(reason string, wasUp bool) {
+func (l *Log) Crashed(reason string, output []string, wasUp bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	event := l.exited(Crashed, reason)
+	event := l.exited(Crashed, reason, output)
 	if wasUp {
-		l.crashes = appendBounded(l.crashes, event)
+		l.crashes = appendBounded(l.crashes, Event{At: event.At, Reason: event.Reason})
 	}
 }
 
-func (l *Log) exited(kind, reason string) Event {
-	event := Event{At: time.Now(), Kind: kind, Reason: input.RecordText(reason)}
+func (l *Log) exited(kind, reason string, output []string) Event {
+	event := Event{At: time.Now(), Kind: kind, Reason: input.RecordText(reason), Output: output}
 
 	// A server that takes a while to exit has just been removed for the same reason.
 	events := l.history.Events
@@ -104,6 +106,7 @@ func (l *Log) exited(kind, reason string) Event {
 	}
 
 	l.history.Events = appendBounded(events, event)
+	forgetOldOutput(l.history.Events)
 	l.history.UpSince = time.Time{}
 	l.inService = false
 	return event
@@ -175,7 +178,8 @@ func (l *Log) Problems(group, node string) []problem.Problem {
 	p := problem.New(problem.ServerCrashLoop, problem.Server(group, node),
 		"its model server of group %s has crashed %d times in the last hour (most recently: %s)",
 		group, len(l.crashes), l.crashes[len(l.crashes)-1].Reason).
-		Fix("check its log, and 'hactl history %s'", group)
+		Fix("see its last lines in 'hactl history %s', and its node's log", group).
+		FixInFleet("see its last lines in 'hactl history %s', and 'hactl logs %s'", group, node)
 	p.Since = l.crashes[0].At
 	return []problem.Problem{p}
 }
@@ -193,6 +197,7 @@ func (l *Log) Uptime(group, nodeID string) *pb.ServerUptime {
 	}
 	if events := l.history.Events; len(events) > 0 {
 		uptime.LastEvent = events[len(events)-1].message(group, nodeID)
+		uptime.LastEvent.Output = Excerpt(uptime.GetLastEvent().GetOutput(), statusLines)
 	}
 	return uptime
 }
@@ -207,6 +212,7 @@ func (l *Log) Events(group, nodeID string) (events []*pb.ServerEvent) {
 
 func (e Event) message(group, nodeID string) *pb.ServerEvent {
 	event := &pb.ServerEvent{Group: group, NodeId: nodeID, UnixMs: e.At.UnixMilli(), Kind: e.Kind, Reason: e.Reason}
+	event.Output = e.Output
 	if !e.Returned.IsZero() {
 		event.ReturnedUnixMs = e.Returned.UnixMilli()
 	}

@@ -27,7 +27,7 @@ func TestLog_HasOneEventForEachIncident(t *testing.T) {
 		log.InService()
 
 		log.OutOfService("exit code 1")
-		log.Crashed("exit code 1 (ValueError)", true)
+		log.Crashed("exit code 1 (ValueError)", nil, true)
 		log.InService() // out of date
 		wait.Elapse(time.Minute)
 		log.Started()
@@ -52,14 +52,14 @@ func TestProblem_IsThreeCrashesInAnHour(t *testing.T) {
 		var log Log
 		for range MaxEvents {
 			log.Stopped("a rollout")
-			log.Crashed("no such file", false)
+			log.Crashed("no such file", nil, false)
 		}
 		for i := range 3 {
 			if problem := log.Problems("chat", "n1"); problem != nil {
 				t.Errorf("after %d crashes: %s", i, problem)
 			}
 			wait.Elapse(20 * time.Minute)
-			log.Crashed("exit code 1", true)
+			log.Crashed("exit code 1", nil, true)
 		}
 		if got := log.Problems("chat", "n1"); len(got) != 1 || !strings.Contains(got[0].Evidence, "crashed 3 times") {
 			t.Errorf("after 3 crashes: %q", got)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -121,14 +122,30 @@ func ofTroubledKeys(rows []*pb.OutcomeCount) (troubled []*pb.OutcomeCount) {
 // describe returns the problem of a subject. which names its requests.
 func describe(subject problem.Subject, which string, rows []*pb.OutcomeCount) problem.Problem {
 	lost := unserved(rows)
-	reason := mostFrequent(lost, (*pb.OutcomeCount).GetReason)
 	detail := fmt.Sprintf("%d of %d in the last minute", total(lost), total(rows))
 	if len(splitBy(rows, (*pb.OutcomeCount).GetKey)) > 1 {
 		detail += fmt.Sprintf(", above all with key %q", mostFrequent(lost, (*pb.OutcomeCount).GetKey))
 	}
 	return problem.New(problem.RequestsUnserved, subject,
 		"most requests %s were refused or abandoned (%s)", which, detail).
-		Fix("%s", cmp.Or(advice[reason], "see the gate's log"))
+		Fix("%s", explain(lost))
+}
+
+// explain gives the reasons for unserved requests, the most frequent first.
+func explain(lost []*pb.OutcomeCount) string {
+	byReason := splitBy(lost, (*pb.OutcomeCount).GetReason)
+	reasons := slices.SortedFunc(maps.Keys(byReason), func(a, b string) int {
+		return cmp.Or(cmp.Compare(total(byReason[b]), total(byReason[a])), cmp.Compare(a, b))
+	})
+	var parts []string
+	for _, reason := range reasons {
+		text := cmp.Or(advice[reason], "see the gate's log")
+		if len(reasons) > 1 {
+			text = fmt.Sprintf("for %d of them, %s", total(byReason[reason]), text)
+		}
+		parts = append(parts, text)
+	}
+	return strings.Join(parts, "; ")
 }
 
 func mostFrequent(rows []*pb.OutcomeCount, field func(*pb.OutcomeCount) string) string {

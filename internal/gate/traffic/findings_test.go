@@ -25,7 +25,10 @@ func TestFindings(t *testing.T) {
 		"a wrong model":         {"/ci/refused/not_found/12" + healthy, "does not exist", ""},
 		"a rare wrong model":    {"/app/refused/not_found/12" + healthy, "", ""},
 		"a key at its limit":    {"chat/ci/refused/limit/900" + healthy, "", `with key "ci"`},
-		"an editor":             {"chat/app/abandoned/canceled/90" + healthy, "", "canceled"},
+		"two reasons": {
+			"chat/ci/refused/limit/90 chat/ci/refused/forbidden/20" + healthy, "", "limit; for 20 of them, the key may not",
+		},
+		"an editor": {"chat/app/abandoned/canceled/90" + healthy, "", "canceled"},
 		"timeouts beside a key at its limit": {
 			"chat/ci/refused/limit/900 chat/web/abandoned/timeout/12", `requests with key "web"`, `with key "ci"`,
 		},

@@ -104,6 +104,8 @@ func (m *Meter) addEndings(t *pb.GateTraffic) {
 				Outcome: ending.Outcome,
 				Reason:  ending.Reason,
 				Count:   count,
+
+				LatestAgoSeconds: recent.LatestAgo(),
 			})
 		}
 	}

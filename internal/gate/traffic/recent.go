@@ -27,6 +27,18 @@ func (r *Recent) Add() {
 	s.count++
 }
 
+// LatestAgo returns the age of the latest event in whole seconds, or 60 if Sum is 0.
+func (r *Recent) LatestAgo() uint32 {
+	now := uint64(time.Now().Unix())
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	ago := uint64(len(r.seconds))
+	for _, s := range r.seconds {
+		ago = min(ago, now-s.unix)
+	}
+	return uint32(ago) //nolint:gosec // at most 60
+}
+
 // Sum returns the count.
 func (r *Recent) Sum() (sum uint64) {
 	now := uint64(time.Now().Unix())

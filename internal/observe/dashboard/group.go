@@ -56,7 +56,13 @@ func (s *Server) serverEvents(ctx context.Context, group string) (any, error) {
 		return nil, errNoGroup
 	}
 	resp, err := call(ctx, s.nodes.client(), client.Repeatable, pb.NewGroupServiceClient, pb.GroupServiceClient.History,
-		&pb.HistoryRequest{Group: group, Limit: timelineLimit, Level: pb.ReadLevel_READ_LEVEL_LOCAL, AskOthers: true})
+		&pb.HistoryRequest{
+			Group:      group,
+			Limit:      timelineLimit,
+			Level:      pb.ReadLevel_READ_LEVEL_LOCAL,
+			AskOthers:  true,
+			WithOutput: true,
+		})
 	return resp.GetServerEvents(), err
 }
 

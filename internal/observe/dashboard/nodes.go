@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"strings"
 	"sync"
 	"time"
 
@@ -16,6 +17,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/security/auth"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -100,12 +102,12 @@ func (n *nodes) status(ctx context.Context) (*pb.StatusResponse, error) {
 					client.Repeatable,
 					pb.NewClusterServiceClient,
 					pb.ClusterServiceClient.Status,
-					&pb.StatusRequest{AskOthers: true},
+					&pb.StatusRequest{AskOthers: true, WithOutput: true},
 				)
 			}
 			id := last.GetHeader().GetClusterId()
 			if r.err == nil && id != "" && id != r.status.GetHeader().GetClusterId() {
-				r.err = fmt.Errorf("%w: restart the dashboard if the cluster was rebuilt", hastate.ErrOtherCluster)
+				r.err = hastate.ErrOtherCluster
 			}
 			responses <- r
 		})
@@ -115,7 +117,7 @@ func (n *nodes) status(ctx context.Context) (*pb.StatusResponse, error) {
 	for range clients {
 		switch r := <-responses; {
 		case r.err != nil && r.address == current:
-			failure = fmt.Errorf("no node responds: check that the nodes are running and reachable.\n%w", r.err)
+			failure = fmt.Errorf("%s.\n%w", whyNoStatus(r.err), r.err)
 		case r.err != nil:
 		case r.status.GetLeaderId() != "":
 			return n.use(r.address, r.status), nil
@@ -130,6 +132,22 @@ func (n *nodes) status(ctx context.Context) (*pb.StatusResponse, error) {
 		return nil, failure
 	}
 	return n.use(best.address, best.status), nil
+}
+
+// whyNoStatus returns the page's first line for the error of a node.
+func whyNoStatus(err error) string {
+	// gRPC passes on only the text of a failed handshake.
+	failsInTLS := strings.Contains(err.Error(), "tls: ") || strings.Contains(err.Error(), "x509: ")
+	switch {
+	case errors.Is(err, hastate.ErrOtherCluster):
+		return "the nodes now belong to another cluster: restart the dashboard if the cluster was rebuilt"
+	case failsInTLS:
+		return "the nodes and the dashboard do not trust each other's certificates: " +
+			"restart the dashboard if the cluster was rebuilt, or a certificate was renewed"
+	case auth.Denied(err):
+		return "the nodes refuse the dashboard's certificate: restart the dashboard with another one"
+	}
+	return "no node responds: check that the nodes are running and reachable"
 }
 
 // use makes address the current node, and learns the members' addresses from its status.

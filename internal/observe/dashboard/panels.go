@@ -3,6 +3,7 @@
 package dashboard
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/observe/describe"
+	"github.com/hastate/hastate/internal/observe/headline"
 	"github.com/hastate/hastate/internal/security/auth"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -45,6 +47,11 @@ var templates = template.Must(template.New("").Funcs(template.FuncMap{
 	"date":       func(unixMs int64) string { return time.UnixMilli(unixMs).UTC().Format("Jan 2") },
 	"time":       func(unixMs int64) string { return time.UnixMilli(unixMs).UTC().Format("2006-01-02 15:04:05 UTC") },
 	"clock":      func(unixMs int64) string { return time.UnixMilli(unixMs).UTC().Format("15:04 UTC") },
+	"level":      func(level string) string { return cmp.Or(levels[level], warning) },
+	"label":      headline.Label,
+	"rollout":    describe.RolloutSummary,
+	"whereIs":    describe.WhereOutputIs,
+	"hosts":      func(joined string) []string { return strings.SplitAfter(joined, "+") },
 	"up":         describe.Up,
 	"restarts":   describe.Restarts,
 	"crashed":    describe.CrashedRecently,

@@ -42,13 +42,13 @@ func TestStatusPanel(t *testing.T) {
 		"Serving, with 1 problem|&lt;b&gt;disk": func(st *pb.StatusResponse) {
 			st.ProblemDetails = []*pb.Problem{{Text: "<b>disk", Evidence: "<b>disk"}}
 		},
-		"Group chat has no serving primary|n1 eligible standby ready n2 former primary": func(st *pb.StatusResponse) {
+		"Clients of chat are not served|n1 eligible standby ready n2 former primary": func(st *pb.StatusResponse) {
 			st.Primaries[0].NodeId = ""
 		},
-		"All is well|draining|2 requests left": func(st *pb.StatusResponse) {
+		"Requests for chat wait for a switchover|draining|2 requests left": func(st *pb.StatusResponse) {
 			st.Drains = []*pb.Drain{{Group: "chat", NodeId: "n2", Requests: 2}}
 		},
-		"No leader|wait for the election": func(st *pb.StatusResponse) { st.LeaderId = "" },
+		"Serving, but there is no leader|wait for the election": func(st *pb.StatusResponse) { st.LeaderId = "" },
 		"n1 ineligible standby|it lags": func(st *pb.StatusResponse) {
 			st.Standbys = []*pb.Standbys{
 				{Group: "chat", Ineligible: []*pb.IneligibleStandby{{NodeId: "n1", Reason: "it lags"}}},
@@ -58,7 +58,7 @@ func TestStatusPanel(t *testing.T) {
 	} {
 		st := &pb.StatusResponse{
 			LeaderId:  "n1",
-			Members:   []*pb.Member{{NodeId: "n1", Reachable: true}},
+			Members:   []*pb.Member{{NodeId: "n1", Reachable: true}, {NodeId: "n2", Reachable: true}},
 			Replicas:  []*pb.ReplicaLag{{NodeId: "n1", Known: true, Entries: 3}},
 			Groups:    []*pb.Group{{Name: "chat", Holder: "n2", Phase: serving}},
 			Primaries: []*pb.Primary{{Group: "chat", NodeId: "n2", Phase: serving}},
@@ -162,9 +162,13 @@ func TestCertificateExpiry(t *testing.T) {
 
 func TestStatus_NotWellWhenStaleOrFailing(t *testing.T) {
 	gate := &pb.GateStatus{
-		NodeId:  "n1",
-		Url:     "https://gpu1:8080",
-		Traffic: &pb.GateTraffic{FirstTokenMs: 250, Requests: &pb.RequestCounts{Served: 7, Failed: 2}},
+		NodeId: "n1",
+		Url:    "https://gpu1:8080",
+		Traffic: &pb.GateTraffic{
+			FirstTokenMs: 250,
+			Requests:     &pb.RequestCounts{Served: 7, Failed: 2},
+			Outcomes:     []*pb.OutcomeCount{{Outcome: "failed", Reason: "gate", Count: 2}},
+		},
 	}
 	for want, st := range map[string]*pb.StatusResponse{
 		"Stale data": {LeaderId: "n1", LeaderContactMs: 6000},

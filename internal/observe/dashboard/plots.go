@@ -58,7 +58,7 @@ func (s *Server) plots(ctx context.Context, group string) (any, error) {
 		return nil, errNoGroup
 	}
 	resp, err := call(ctx, s.nodes.voter(), client.Repeatable, pb.NewDiagnosticsServiceClient,
-		pb.DiagnosticsServiceClient.GetTrend, &pb.GetTrendRequest{Group: group})
+		pb.DiagnosticsServiceClient.GetTrend, &pb.GetTrendRequest{Group: group, AskOthers: true})
 	switch {
 	case err != nil:
 		return nil, err
@@ -86,7 +86,7 @@ func newPlots(samples []*pb.TrendSample) plotsView {
 		if epoch != 0 && s.GetEpoch() > epoch {
 			view.Changes = append(view.Changes, x(s))
 		}
-		epoch = s.GetEpoch()
+		epoch = max(epoch, s.GetEpoch())
 	}
 	for _, kind := range allSeries {
 		view.Plots = append(view.Plots, kind.draw(samples, x))

@@ -264,7 +264,8 @@ func TestStatus_IgnoresOtherCluster(t *testing.T) {
 
 func TestReaderCannotAct(t *testing.T) {
 	s := serve(t, startNode(t), auth.Reader)
-	awaitPanel(t, s, "status", `disabled title="This needs the operator role"`)
+	awaitPanel(t, s, "status", "disabled>Pause failover")
+	awaitPanel(t, s, "status", "The buttons need the operator role.")
 	awaitPanel(t, s, "backups", "needs the operator role")
 }
 

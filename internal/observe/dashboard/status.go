@@ -6,7 +6,10 @@ import (
 	"context"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/hastate/hastate/internal/observe/describe"
+	"github.com/hastate/hastate/internal/observe/headline"
 	"github.com/hastate/hastate/internal/security/auth"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -20,14 +23,17 @@ const (
 	unknown = "unknown"
 )
 
-// staleMillis is the age from which a node's state is stale, as OVERDUE_MS in page/app.js.
-const staleMillis = 5000
+// levels has the class for each level of a headline.
+var levels = map[string]string{
+	headline.OK:       good,
+	headline.Notice:   planned,
+	headline.Warning:  warning,
+	headline.Critical: bad,
+}
 
 type statusView struct {
 	*pb.StatusResponse
-	Level    string
-	Headline string
-	Advice   string
+	Advice string
 	// Causes are the problems that get a line.
 	Causes []*pb.Problem
 	Cards  []groupView
@@ -54,13 +60,26 @@ func (v statusView) Requests() string {
 	return describe.LastMinute(describe.Traffic(v.StatusResponse)...)
 }
 
+// Reachable lists the members that respond. The page reloads the certificates when that changes.
+func (v statusView) Reachable() (ids []string) {
+	for _, m := range v.GetMembers() {
+		if m.GetReachable() {
+			ids = append(ids, m.GetNodeId())
+		}
+	}
+	return ids
+}
+
 // Keys returns the last minute's requests by API key.
 func (v statusView) Keys() []describe.KeyTraffic { return describe.ByKey(v.StatusResponse) }
 
 type groupView struct {
 	*pb.Group
 	State describe.GroupState
+	// Level is that of the primary.
 	Level string
+	// Clients says whether its clients are served.
+	Clients *pb.GroupHeadline
 	// NoStandby is set if no instance could replace the primary.
 	NoStandby bool
 	// Instances has the primary first.
@@ -101,13 +120,17 @@ func (s *Server) status(ctx context.Context, _ string) (any, error) {
 	v := newStatusView(st)
 	v.Caller = s.caller
 	if !s.may(auth.Operator) {
-		v.Locked = "This needs the operator role"
+		v.Locked = "The buttons need the operator role."
 	}
 	return v, nil
 }
 
 func newStatusView(st *pb.StatusResponse) statusView {
-	v := statusView{StatusResponse: st, Level: good, Headline: "All is well", ClientGates: st.GetGates()}
+	if st.GetHeadline() == nil { // the node is of the last release
+		st = proto.CloneOf(st) // other panels read it
+		st.Headline = headline.Of(st)
+	}
+	v := statusView{StatusResponse: st, ClientGates: st.GetGates()}
 	v.ListedAppGates, v.HealthyAppGates = describe.SplitAppGates(st.GetAppGates())
 	if describe.IsFleet(st) {
 		v.Hosts = describe.Hosts(st)
@@ -121,43 +144,12 @@ func newStatusView(st *pb.StatusResponse) statusView {
 	}
 	v.ClientGates, v.IdleGates = splitIdle(v.ClientGates)
 	v.Causes = st.GetProblemDetails()
-	var down []string
 	for _, g := range st.GetGroups() {
-		card := newGroupView(g, st)
-		v.Cards = append(v.Cards, card)
-		if card.Level == bad {
-			down = append(down, g.GetName())
-		}
+		v.Cards = append(v.Cards, newGroupView(g, st))
 	}
-	switch missing, _ := describe.LostQuorum(st); {
-	case st.GetLeaderId() == "":
-		v.Level = bad
-		v.Headline = "No leader"
+	if st.GetLeaderId() == "" {
 		v.Advice = describe.NoLeaderAdvice(st)
-		v.Locked = "This needs a leader"
-		if missing != nil {
-			v.Headline = "Quorum is lost"
-		}
-	case len(down) == 1:
-		v.Level = bad
-		v.Headline = "Group " + down[0] + " has no serving primary"
-	case len(down) > 1:
-		v.Level = bad
-		v.Headline = describe.Count(len(down), "group") + " have no serving primary"
-	case len(v.Causes) > 0:
-		v.Level = warning
-		v.Headline = describe.Count(len(v.Causes), "problem")
-		if len(v.Cards) > 0 {
-			v.Headline = "Serving, with " + v.Headline
-		}
-	case st.GetLeaderContactMs() > staleMillis:
-		v.Level = warning
-		v.Headline = "Stale data: no contact with the leader for " + duration(st.GetLeaderContactMs())
-	case slices.ContainsFunc(describe.Traffic(st), func(gate *pb.GateTraffic) bool {
-		return gate.GetRequests().GetFailed() > 0
-	}):
-		v.Level = warning
-		v.Headline = "Serving, but requests failed in the last minute"
+		v.Locked = "The buttons need a leader."
 	}
 	return v
 }
@@ -205,6 +197,11 @@ func newGroupView(g *pb.Group, st *pb.StatusResponse) groupView {
 		v.Level = good
 	case describe.Draining:
 		v.Level = planned
+	}
+	for _, clients := range st.GetHeadline().GetGroups() {
+		if clients.GetGroup() == g.GetName() {
+			v.Clients = clients
+		}
 	}
 	if pool := describe.NewPool(g, st); pool.Balanced || describe.IsFleet(st) {
 		listed, healthy := describe.SplitServers(pool, st)

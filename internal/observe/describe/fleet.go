@@ -34,7 +34,8 @@ type Server struct {
 	Host string
 	// Name is its node's ID, without the host in front.
 	Name string
-	// Status is Serving, "standby", "drained", "unreachable", "ejected", "failing", or the instance's state.
+	// Status is Serving, Draining, "standby", "drained", "unreachable", "ejected", "failing", or the
+	// instance's state.
 	Status string
 	// Why may explain Status.
 	Why string
@@ -48,7 +49,7 @@ type Server struct {
 
 // Healthy reports whether the server serves, or waits as it is meant to.
 func (s Server) Healthy() bool {
-	return slices.Contains([]string{Serving, "standby", "ready", "asleep", "cold", "spare"}, s.Status)
+	return slices.Contains([]string{Serving, Draining, "standby", "ready", "asleep", "cold", "spare"}, s.Status)
 }
 
 // Host is the members that have one address, voters first.
@@ -164,6 +165,8 @@ func NewPool(g *pb.Group, st *pb.StatusResponse) (p Pool) {
 			case s.Load.GetInPool(), id == state.Holder && state.Phase == Serving && !unusable:
 				s.Status = Serving
 				p.Serving++
+			case id == state.Holder && state.Phase == Draining:
+				s.Status = Draining
 			case ready && (s.Load != nil || !p.Balanced):
 				s.Status = "standby"
 			}

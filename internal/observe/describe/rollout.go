@@ -19,6 +19,18 @@ func Rollout(resp *pb.GetRolloutResponse) (phase, reason string) {
 	return phase, join(RolloutReason(resp.GetRollout()), resp.GetWaitsFor())
 }
 
+// RolloutSummary says what a rollout in progress does, and how far it is.
+func RolloutSummary(r *pb.Rollout) string {
+	passed := 0
+	for _, in := range r.GetInstances() {
+		if in.GetState() == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_PASSED {
+			passed++
+		}
+	}
+	return fmt.Sprintf("rollout of %s to %s: %s, %d of %s done",
+		r.GetGroup(), Model(r.GetTarget()), RolloutPhase(r), passed, Count(len(r.GetInstances()), "server"))
+}
+
 // RolloutReason says why a rollout is rolled back or ended as it did, and why it is paused.
 func RolloutReason(r *pb.Rollout) string {
 	if r.GetPauseReason() == "" {

@@ -12,6 +12,9 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
+// Granted is the phase of a group whose new primary is being promoted.
+const Granted = "granted"
+
 // Phases that a group's record does not have.
 const (
 	// Expired: the lease has run out according to the queried node. The record only changes with a

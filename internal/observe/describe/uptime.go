@@ -44,6 +44,12 @@ func CrashedRecently(uptime *pb.ServerUptime) bool {
 	return event.GetKind() == serverlog.Crashed && time.Since(time.UnixMilli(event.GetUnixMs())) < day
 }
 
+// WhereOutputIs tells a caller that has not got a crash's last lines where to find them.
+func WhereOutputIs(event *pb.ServerEvent) string {
+	return fmt.Sprintf("its last lines may hold a prompt, and need the operator role: "+
+		"see the log of node %s, in a fleet with 'hactl logs %[1]s'", event.GetNodeId())
+}
+
 // BackAfter says how long a server was out of service, or "" if it still is.
 func BackAfter(event *pb.ServerEvent) string {
 	if event.GetReturnedUnixMs() == 0 {

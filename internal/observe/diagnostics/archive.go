@@ -100,7 +100,8 @@ func (a *Archive) collectGroups(ctx context.Context, groups []*pb.Group) {
 			return pb.NewGroupServiceClient(cc).History(ctx, req)
 		})
 		a.fetch(ctx, c, dir+"/trend.json", func(ctx context.Context, cc connection) (proto.Message, error) {
-			return pb.NewDiagnosticsServiceClient(cc).GetTrend(ctx, &pb.GetTrendRequest{Group: g.GetName()})
+			req := &pb.GetTrendRequest{Group: g.GetName(), AskOthers: true}
+			return pb.NewDiagnosticsServiceClient(cc).GetTrend(ctx, req)
 		})
 	}
 }

@@ -21,16 +21,20 @@ import (
 // Server implements pb.DiagnosticsServiceServer.
 type Server struct {
 	pb.UnimplementedDiagnosticsServiceServer
-	Trend   *trend.Record
+	Trend   trend.Sampler
 	Metrics prometheus.Gatherer
 	// Configuration has no secrets, and may be nil.
 	Configuration []byte
 }
 
 // GetTrend implements pb.DiagnosticsServiceServer.
-func (s Server) GetTrend(_ context.Context, req *pb.GetTrendRequest) (*pb.GetTrendResponse, error) {
+func (s Server) GetTrend(ctx context.Context, req *pb.GetTrendRequest) (*pb.GetTrendResponse, error) {
+	group := cmp.Or(req.GetGroup(), hastate.DefaultGroup)
+	if req.GetAskOthers() {
+		return s.Trend.Merged(ctx, group), nil
+	}
 	// The record is shared, and the response gets a header.
-	record := s.Trend.Group(cmp.Or(req.GetGroup(), hastate.DefaultGroup))
+	record := s.Trend.Record.Group(group)
 	return &pb.GetTrendResponse{Samples: record.GetSamples(), LostServers: record.GetLostServers()}, nil
 }
 

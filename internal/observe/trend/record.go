@@ -37,6 +37,8 @@ type Record struct {
 	// groups and problemStarts are replaced as a whole, and their contents never change.
 	groups        map[string]*pb.GetTrendResponse
 	problemStarts map[string]int64
+	// responding is the number of members that responded for the last status.
+	responding uint32
 }
 
 // Group returns the record of a group, or nil. The caller must not change it.
@@ -56,6 +58,16 @@ func (r *Record) ProblemStarts() map[string]int64 {
 // add records a status, and forgets the groups and problems that it no longer has. inherit returns
 // the past of a group that is new to this record, or nil.
 func (r *Record) add(st *pb.StatusResponse, now time.Time, inherit func(group string) *pb.GetTrendResponse) {
+	// The requests of the gates that reported to a member which has just been lost are missing, until
+	// those gates have found another.
+	responding := countResponding(st)
+	r.mu.Lock()
+	isComplete := responding >= r.responding
+	r.responding = responding
+	r.mu.Unlock()
+	// Otherwise, this node may be the one that is cut off.
+	seesQuorum := st.GetLeaderId() != "" && 2*st.GetQuorum().GetReachable() > st.GetQuorum().GetVoters()
+
 	groups := map[string]*pb.GetTrendResponse{}
 	for _, g := range st.GetGroups()[:min(len(st.GetGroups()), maxGroups)] {
 		past := r.Group(g.GetName())
@@ -63,15 +75,17 @@ func (r *Record) add(st *pb.StatusResponse, now time.Time, inherit func(group st
 			past = inherit(g.GetName())
 		}
 		pool := describe.NewPool(g, st)
-		samples := append(slices.Clone(past.GetSamples()), sampleOf(g, pool, st, now))
+		samples := past.GetSamples()
+		if isComplete {
+			sample := sampleOf(g, pool, st, now)
+			sample.Responding = responding
+			samples = append(slices.Clone(samples), sample)
+		}
 		lost := past.GetLostServers()
-		if st.GetLeaderId() != "" { // otherwise, this node may be the one that is cut off
+		if seesQuorum {
 			lost = updateLost(lost, pool, now)
 		}
-		groups[g.GetName()] = &pb.GetTrendResponse{
-			Samples:     samples[max(0, len(samples)-maxSamples):],
-			LostServers: lost[max(0, len(lost)-serverlog.MaxEvents):],
-		}
+		groups[g.GetName()] = bounded(samples, lost)
 	}
 
 	// The status has the earliest start that any voter knows, this one included.
@@ -95,6 +109,17 @@ func (r *Record) clear() {
 	defer r.mu.Unlock()
 	r.groups = nil
 	r.problemStarts = nil
+}
+
+// countResponding counts the members that are reachable, and have reported their gate if they have one.
+func countResponding(st *pb.StatusResponse) (count uint32) {
+	for _, m := range st.GetMembers() {
+		isMissing := func(g *pb.GateStatus) bool { return g.GetNodeId() == m.GetNodeId() && g.GetTraffic() == nil }
+		if m.GetReachable() && !slices.ContainsFunc(st.GetGates(), isMissing) {
+			count++
+		}
+	}
+	return count
 }
 
 func sampleOf(g *pb.Group, pool describe.Pool, st *pb.StatusResponse, now time.Time) *pb.TrendSample {

@@ -46,3 +46,35 @@ func TestRecord_SumsTheGatesAndIsBounded(t *testing.T) {
 		t.Error("a deleted group or a solved problem is kept")
 	}
 }
+
+func TestRecord_SkipsTheSampleInWhichAMemberIsLost(t *testing.T) {
+	st := &pb.StatusResponse{
+		Groups:  []*pb.Group{{Name: "chat"}},
+		Members: []*pb.Member{{NodeId: "n1", Reachable: true}, {NodeId: "n2", Reachable: true}},
+		Gates:   []*pb.GateStatus{{NodeId: "n2", Traffic: &pb.GateTraffic{}}},
+	}
+	var record Record
+	for i := range int64(3) {
+		record.add(st, time.UnixMilli(i), func(string) *pb.GetTrendResponse { return nil })
+		st.Gates[0].Traffic = nil
+	}
+	if got := record.Group("chat").
+		GetSamples(); len(got) != 2 || got[1].GetUnixMs() != 2 ||
+		got[1].GetResponding() != 1 {
+		t.Errorf("got %v", got)
+	}
+}
+
+func TestMerge_PrefersTheVoterThatSawMore(t *testing.T) {
+	sample := func(second int64, responding uint32, served uint64) *pb.TrendSample {
+		return &pb.TrendSample{UnixMs: 1000 * second, Responding: responding, Served: served}
+	}
+	cutOff := &pb.GetTrendResponse{Samples: []*pb.TrendSample{sample(0, 3, 7), sample(16, 1, 0)}}
+	other := &pb.GetTrendResponse{Samples: []*pb.TrendSample{sample(15, 2, 8), sample(30, 3, 9)}}
+	want := &pb.GetTrendResponse{Samples: []*pb.TrendSample{sample(0, 3, 7), sample(15, 2, 8), sample(30, 3, 9)}}
+	for _, records := range [][]*pb.GetTrendResponse{{cutOff, nil, other}, {other, cutOff}} {
+		if got := merge(records); !proto.Equal(got, want) {
+			t.Errorf("got %v", got)
+		}
+	}
+}

@@ -16,6 +16,9 @@ import (
 // has their records before a rolling restart reaches them all.
 const firstDelay = 3 * time.Second
 
+// maxDelay is how late a sample may be taken.
+const maxDelay = 2 * time.Second
+
 // Sampler fills a Record while its node is a voter. A replica's work must not grow with the cluster.
 // All fields are required.
 type Sampler struct {
@@ -30,23 +33,31 @@ type Sampler struct {
 	Logger *slog.Logger
 }
 
-// Run takes samples until ctx ends.
+// Run takes samples until ctx ends. All voters take them at the same clock times.
 func (s Sampler) Run(ctx context.Context) error {
 	changes := &problemLog{logger: s.Logger}
-	for delay := firstDelay; retry.Sleep(ctx, delay) == nil; delay = Interval {
-		if status := s.sample(ctx); status != nil {
-			changes.update(status)
+	due := time.Now().Add(firstDelay)
+	for retry.Sleep(ctx, time.Until(due)) == nil {
+		// A node that was frozen misses all others, until it hears from them again.
+		if time.Since(due) < maxDelay {
+			if status := s.sample(ctx); status != nil {
+				changes.update(status)
+			}
 		}
+		due = time.Now().Add(firstDelay).Truncate(Interval).Add(Interval)
 	}
 	return nil
 }
 
-// sample records the status and returns it, or returns nil.
-func (s Sampler) sample(ctx context.Context) *pb.StatusResponse {
-	voters := slices.DeleteFunc(slices.Clone(s.Members()), func(m *pb.Member) bool {
+func (s Sampler) voters() []*pb.Member {
+	return slices.DeleteFunc(slices.Clone(s.Members()), func(m *pb.Member) bool {
 		return m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER
 	})
-	if !slices.ContainsFunc(voters, func(m *pb.Member) bool { return m.GetNodeId() == s.NodeID }) {
+}
+
+// sample records the status and returns it, or returns nil.
+func (s Sampler) sample(ctx context.Context) *pb.StatusResponse {
+	if !slices.ContainsFunc(s.voters(), func(m *pb.Member) bool { return m.GetNodeId() == s.NodeID }) {
 		s.Record.clear()
 		return nil
 	}
@@ -57,20 +68,6 @@ func (s Sampler) sample(ctx context.Context) *pb.StatusResponse {
 	if err != nil {
 		return nil // the plots show a gap
 	}
-	s.Record.add(status, time.Now(), func(group string) *pb.GetTrendResponse { return s.longest(ctx, voters, group) })
+	s.Record.add(status, time.Now(), func(group string) *pb.GetTrendResponse { return s.Merged(ctx, group) })
 	return status
-}
-
-// longest returns the longest record that another voter has of a group, or nil.
-func (s Sampler) longest(ctx context.Context, voters []*pb.Member, group string) (best *pb.GetTrendResponse) {
-	for _, voter := range voters {
-		if voter.GetNodeId() == s.NodeID || !voter.GetReachable() {
-			continue
-		}
-		theirs, err := s.Fetch(ctx, voter.GetNodeId(), group)
-		if err == nil && len(theirs.GetSamples()) > len(best.GetSamples()) {
-			best = theirs
-		}
-	}
-	return best
 }

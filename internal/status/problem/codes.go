@@ -55,6 +55,7 @@ const (
 const (
 	GateMissing     Code = "gate-missing"
 	GateUnreachable Code = "gate-unreachable"
+	GateSilent      Code = "gate-silent"
 	KeysFile        Code = "keys-file"
 )
 
@@ -182,6 +183,7 @@ var catalog = []kind{
 
 	{code: GateMissing},
 	{code: GateUnreachable, scope: perHost | betweenNodes, follows: []Code{HostUnreachable, LinkCut, NodeUnreachable}},
+	{code: GateSilent},
 	{code: KeysFile, scope: perCluster},
 
 	{code: ServerDoesNotExit},

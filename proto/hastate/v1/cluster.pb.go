@@ -397,7 +397,9 @@ type StatusRequest struct {
 	AskOthers bool `protobuf:"varint,2,opt,name=ask_others,json=askOthers,proto3" json:"ask_others,omitempty"`
 	// Answer with the header, the leader and the endpoints alone, whatever else is asked for: to see
 	// whether the node answers.
-	OnlyLeader    bool `protobuf:"varint,3,opt,name=only_leader,json=onlyLeader,proto3" json:"only_leader,omitempty"`
+	OnlyLeader bool `protobuf:"varint,3,opt,name=only_leader,json=onlyLeader,proto3" json:"only_leader,omitempty"`
+	// Fill in ServerEvent.output, if the caller may read it. It needs ask_others.
+	WithOutput    bool `protobuf:"varint,4,opt,name=with_output,json=withOutput,proto3" json:"with_output,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -449,6 +451,13 @@ func (x *StatusRequest) GetAskOthers() bool {
 func (x *StatusRequest) GetOnlyLeader() bool {
 	if x != nil {
 		return x.OnlyLeader
+	}
+	return false
+}
+
+func (x *StatusRequest) GetWithOutput() bool {
+	if x != nil {
+		return x.WithOutput
 	}
 	return false
 }
@@ -515,9 +524,16 @@ type StatusResponse struct {
 	DrainedHosts []*DrainedHost `protobuf:"bytes,90,rep,name=drained_hosts,json=drainedHosts,proto3" json:"drained_hosts,omitempty"`
 	// With only_leader: the addresses of the voters, which clients add to their endpoints.
 	// Only a caller on loopback gets loopback addresses.
-	Endpoints     []string `protobuf:"bytes,91,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Endpoints []string `protobuf:"bytes,91,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
+	// Whether clients are served. It needs ask_others.
+	Headline *Headline `protobuf:"bytes,92,opt,name=headline,proto3" json:"headline,omitempty"`
+	// The rollouts that are in progress, sorted by group.
+	Rollouts []*Rollout `protobuf:"bytes,93,rep,name=rollouts,proto3" json:"rollouts,omitempty"`
+	// The application gates that had requests, and then stopped reporting without a shutdown, with their last reports.
+	// It needs ask_others.
+	SilentAppGates []*AppGateStatus `protobuf:"bytes,94,rep,name=silent_app_gates,json=silentAppGates,proto3" json:"silent_app_gates,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -802,6 +818,164 @@ func (x *StatusResponse) GetEndpoints() []string {
 	return nil
 }
 
+func (x *StatusResponse) GetHeadline() *Headline {
+	if x != nil {
+		return x.Headline
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetRollouts() []*Rollout {
+	if x != nil {
+		return x.Rollouts
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetSilentAppGates() []*AppGateStatus {
+	if x != nil {
+		return x.SilentAppGates
+	}
+	return nil
+}
+
+// Headline says whether clients are served.
+type Headline struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// "ok", "notice" (nothing is broken), "warning" or "critical" (requests fail, or may fail).
+	Level string `protobuf:"bytes,1,opt,name=level,proto3" json:"level,omitempty"`
+	// For people.
+	Text string `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
+	// One for each group.
+	Groups        []*GroupHeadline `protobuf:"bytes,3,rep,name=groups,proto3" json:"groups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Headline) Reset() {
+	*x = Headline{}
+	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Headline) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Headline) ProtoMessage() {}
+
+func (x *Headline) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Headline.ProtoReflect.Descriptor instead.
+func (*Headline) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Headline) GetLevel() string {
+	if x != nil {
+		return x.Level
+	}
+	return ""
+}
+
+func (x *Headline) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+func (x *Headline) GetGroups() []*GroupHeadline {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+// GroupHeadline says whether the clients of one group are served.
+type GroupHeadline struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// "served", "recovered" (requests failed in the last minute), "waiting", "overloaded", "failing" (some requests),
+	// "down" or "unknown" (its clients use an application gate that is silent).
+	State string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
+	// As in Headline.
+	Level string `protobuf:"bytes,3,opt,name=level,proto3" json:"level,omitempty"`
+	// Why, for people. It is empty if the state is "served".
+	Reason        string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GroupHeadline) Reset() {
+	*x = GroupHeadline{}
+	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GroupHeadline) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GroupHeadline) ProtoMessage() {}
+
+func (x *GroupHeadline) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GroupHeadline.ProtoReflect.Descriptor instead.
+func (*GroupHeadline) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *GroupHeadline) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *GroupHeadline) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *GroupHeadline) GetLevel() string {
+	if x != nil {
+		return x.Level
+	}
+	return ""
+}
+
+func (x *GroupHeadline) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 // DrainedHost is a host between "hactl host drain" and "hactl host resume".
 type DrainedHost struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -819,7 +993,7 @@ type DrainedHost struct {
 
 func (x *DrainedHost) Reset() {
 	*x = DrainedHost{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -831,7 +1005,7 @@ func (x *DrainedHost) String() string {
 func (*DrainedHost) ProtoMessage() {}
 
 func (x *DrainedHost) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -844,7 +1018,7 @@ func (x *DrainedHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainedHost.ProtoReflect.Descriptor instead.
 func (*DrainedHost) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DrainedHost) GetHost() string {
@@ -915,7 +1089,7 @@ type Problem struct {
 
 func (x *Problem) Reset() {
 	*x = Problem{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -927,7 +1101,7 @@ func (x *Problem) String() string {
 func (*Problem) ProtoMessage() {}
 
 func (x *Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -940,7 +1114,7 @@ func (x *Problem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Problem.ProtoReflect.Descriptor instead.
 func (*Problem) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Problem) GetCode() string {
@@ -1042,7 +1216,7 @@ type FleetRevision struct {
 
 func (x *FleetRevision) Reset() {
 	*x = FleetRevision{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1054,7 +1228,7 @@ func (x *FleetRevision) String() string {
 func (*FleetRevision) ProtoMessage() {}
 
 func (x *FleetRevision) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1067,7 +1241,7 @@ func (x *FleetRevision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FleetRevision.ProtoReflect.Descriptor instead.
 func (*FleetRevision) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *FleetRevision) GetRevision() uint64 {
@@ -1108,7 +1282,7 @@ type ResumeSupport struct {
 
 func (x *ResumeSupport) Reset() {
 	*x = ResumeSupport{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1120,7 +1294,7 @@ func (x *ResumeSupport) String() string {
 func (*ResumeSupport) ProtoMessage() {}
 
 func (x *ResumeSupport) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1133,7 +1307,7 @@ func (x *ResumeSupport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeSupport.ProtoReflect.Descriptor instead.
 func (*ResumeSupport) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ResumeSupport) GetGroup() string {
@@ -1190,7 +1364,7 @@ type ReplicaLag struct {
 
 func (x *ReplicaLag) Reset() {
 	*x = ReplicaLag{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1202,7 +1376,7 @@ func (x *ReplicaLag) String() string {
 func (*ReplicaLag) ProtoMessage() {}
 
 func (x *ReplicaLag) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1215,7 +1389,7 @@ func (x *ReplicaLag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaLag.ProtoReflect.Descriptor instead.
 func (*ReplicaLag) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ReplicaLag) GetNodeId() string {
@@ -1268,7 +1442,7 @@ type Quorum struct {
 
 func (x *Quorum) Reset() {
 	*x = Quorum{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1280,7 +1454,7 @@ func (x *Quorum) String() string {
 func (*Quorum) ProtoMessage() {}
 
 func (x *Quorum) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1293,7 +1467,7 @@ func (x *Quorum) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quorum.ProtoReflect.Descriptor instead.
 func (*Quorum) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Quorum) GetVoters() uint32 {
@@ -1337,7 +1511,7 @@ type Standbys struct {
 
 func (x *Standbys) Reset() {
 	*x = Standbys{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1349,7 +1523,7 @@ func (x *Standbys) String() string {
 func (*Standbys) ProtoMessage() {}
 
 func (x *Standbys) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1362,7 +1536,7 @@ func (x *Standbys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Standbys.ProtoReflect.Descriptor instead.
 func (*Standbys) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Standbys) GetGroup() string {
@@ -1421,7 +1595,7 @@ type IneligibleStandby struct {
 
 func (x *IneligibleStandby) Reset() {
 	*x = IneligibleStandby{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1433,7 +1607,7 @@ func (x *IneligibleStandby) String() string {
 func (*IneligibleStandby) ProtoMessage() {}
 
 func (x *IneligibleStandby) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1446,7 +1620,7 @@ func (x *IneligibleStandby) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IneligibleStandby.ProtoReflect.Descriptor instead.
 func (*IneligibleStandby) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *IneligibleStandby) GetNodeId() string {
@@ -1496,7 +1670,7 @@ type ClientCertificate struct {
 
 func (x *ClientCertificate) Reset() {
 	*x = ClientCertificate{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1508,7 +1682,7 @@ func (x *ClientCertificate) String() string {
 func (*ClientCertificate) ProtoMessage() {}
 
 func (x *ClientCertificate) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1521,7 +1695,7 @@ func (x *ClientCertificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientCertificate.ProtoReflect.Descriptor instead.
 func (*ClientCertificate) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ClientCertificate) GetId() string {
@@ -1604,7 +1778,7 @@ type ListMembersRequest struct {
 
 func (x *ListMembersRequest) Reset() {
 	*x = ListMembersRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1616,7 +1790,7 @@ func (x *ListMembersRequest) String() string {
 func (*ListMembersRequest) ProtoMessage() {}
 
 func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1629,7 +1803,7 @@ func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersRequest.ProtoReflect.Descriptor instead.
 func (*ListMembersRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ListMembersRequest) GetLevel() ReadLevel {
@@ -1649,7 +1823,7 @@ type ListMembersResponse struct {
 
 func (x *ListMembersResponse) Reset() {
 	*x = ListMembersResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1661,7 +1835,7 @@ func (x *ListMembersResponse) String() string {
 func (*ListMembersResponse) ProtoMessage() {}
 
 func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1674,7 +1848,7 @@ func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersResponse.ProtoReflect.Descriptor instead.
 func (*ListMembersResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ListMembersResponse) GetHeader() *ReplyHeader {
@@ -1703,7 +1877,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1715,7 +1889,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1728,7 +1902,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *AddMemberRequest) GetNodeId() string {
@@ -1762,7 +1936,7 @@ type AddMemberResponse struct {
 
 func (x *AddMemberResponse) Reset() {
 	*x = AddMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1774,7 +1948,7 @@ func (x *AddMemberResponse) String() string {
 func (*AddMemberResponse) ProtoMessage() {}
 
 func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1787,7 +1961,7 @@ func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberResponse.ProtoReflect.Descriptor instead.
 func (*AddMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *AddMemberResponse) GetHeader() *ReplyHeader {
@@ -1815,7 +1989,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1827,7 +2001,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1840,7 +2014,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RemoveMemberRequest) GetNodeId() string {
@@ -1866,7 +2040,7 @@ type RemoveMemberResponse struct {
 
 func (x *RemoveMemberResponse) Reset() {
 	*x = RemoveMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1878,7 +2052,7 @@ func (x *RemoveMemberResponse) String() string {
 func (*RemoveMemberResponse) ProtoMessage() {}
 
 func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1891,7 +2065,7 @@ func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberResponse.ProtoReflect.Descriptor instead.
 func (*RemoveMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RemoveMemberResponse) GetHeader() *ReplyHeader {
@@ -1910,7 +2084,7 @@ type PromoteMemberRequest struct {
 
 func (x *PromoteMemberRequest) Reset() {
 	*x = PromoteMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1922,7 +2096,7 @@ func (x *PromoteMemberRequest) String() string {
 func (*PromoteMemberRequest) ProtoMessage() {}
 
 func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1935,7 +2109,7 @@ func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*PromoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PromoteMemberRequest) GetNodeId() string {
@@ -1954,7 +2128,7 @@ type PromoteMemberResponse struct {
 
 func (x *PromoteMemberResponse) Reset() {
 	*x = PromoteMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[22]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1966,7 +2140,7 @@ func (x *PromoteMemberResponse) String() string {
 func (*PromoteMemberResponse) ProtoMessage() {}
 
 func (x *PromoteMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[22]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1979,7 +2153,7 @@ func (x *PromoteMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberResponse.ProtoReflect.Descriptor instead.
 func (*PromoteMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PromoteMemberResponse) GetHeader() *ReplyHeader {
@@ -1998,7 +2172,7 @@ type DemoteMemberRequest struct {
 
 func (x *DemoteMemberRequest) Reset() {
 	*x = DemoteMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[23]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2010,7 +2184,7 @@ func (x *DemoteMemberRequest) String() string {
 func (*DemoteMemberRequest) ProtoMessage() {}
 
 func (x *DemoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[23]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2023,7 +2197,7 @@ func (x *DemoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*DemoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DemoteMemberRequest) GetNodeId() string {
@@ -2042,7 +2216,7 @@ type DemoteMemberResponse struct {
 
 func (x *DemoteMemberResponse) Reset() {
 	*x = DemoteMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[24]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2054,7 +2228,7 @@ func (x *DemoteMemberResponse) String() string {
 func (*DemoteMemberResponse) ProtoMessage() {}
 
 func (x *DemoteMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[24]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2067,7 +2241,7 @@ func (x *DemoteMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteMemberResponse.ProtoReflect.Descriptor instead.
 func (*DemoteMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DemoteMemberResponse) GetHeader() *ReplyHeader {
@@ -2087,7 +2261,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[25]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2099,7 +2273,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[25]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2112,7 +2286,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *TransferLeadershipRequest) GetTo() string {
@@ -2132,7 +2306,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[26]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2144,7 +2318,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[26]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2157,7 +2331,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *TransferLeadershipResponse) GetHeader() *ReplyHeader {
@@ -2186,7 +2360,7 @@ type SaveSnapshotRequest struct {
 
 func (x *SaveSnapshotRequest) Reset() {
 	*x = SaveSnapshotRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[27]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2198,7 +2372,7 @@ func (x *SaveSnapshotRequest) String() string {
 func (*SaveSnapshotRequest) ProtoMessage() {}
 
 func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[27]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2211,7 +2385,7 @@ func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SaveSnapshotRequest) GetLevel() ReadLevel {
@@ -2242,7 +2416,7 @@ type SaveSnapshotResponse struct {
 
 func (x *SaveSnapshotResponse) Reset() {
 	*x = SaveSnapshotResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[28]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2254,7 +2428,7 @@ func (x *SaveSnapshotResponse) String() string {
 func (*SaveSnapshotResponse) ProtoMessage() {}
 
 func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[28]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2267,7 +2441,7 @@ func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SaveSnapshotResponse) GetChunk() []byte {
@@ -2301,7 +2475,7 @@ type RestoreSnapshotRequest struct {
 
 func (x *RestoreSnapshotRequest) Reset() {
 	*x = RestoreSnapshotRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[29]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2313,7 +2487,7 @@ func (x *RestoreSnapshotRequest) String() string {
 func (*RestoreSnapshotRequest) ProtoMessage() {}
 
 func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[29]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2326,7 +2500,7 @@ func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RestoreSnapshotRequest) GetChunk() []byte {
@@ -2350,7 +2524,7 @@ type RestoreSnapshotResponse struct {
 
 func (x *RestoreSnapshotResponse) Reset() {
 	*x = RestoreSnapshotResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[30]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2362,7 +2536,7 @@ func (x *RestoreSnapshotResponse) String() string {
 func (*RestoreSnapshotResponse) ProtoMessage() {}
 
 func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[30]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2375,7 +2549,7 @@ func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RestoreSnapshotResponse) GetHeader() *ReplyHeader {
@@ -2412,7 +2586,7 @@ type GateStatus struct {
 
 func (x *GateStatus) Reset() {
 	*x = GateStatus{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2424,7 +2598,7 @@ func (x *GateStatus) String() string {
 func (*GateStatus) ProtoMessage() {}
 
 func (x *GateStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2437,7 +2611,7 @@ func (x *GateStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GateStatus.ProtoReflect.Descriptor instead.
 func (*GateStatus) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *GateStatus) GetNodeId() string {
@@ -2477,13 +2651,19 @@ type AppGateStatus struct {
 	CertificateExpiresUnixMs int64  `protobuf:"varint,7,opt,name=certificate_expires_unix_ms,json=certificateExpiresUnixMs,proto3" json:"certificate_expires_unix_ms,omitempty"`
 	// The age of its last report.
 	ReportedAgoMs uint64 `protobuf:"varint,8,opt,name=reported_ago_ms,json=reportedAgoMs,proto3" json:"reported_ago_ms,omitempty"`
+	// The requests that were in progress at its last report.
+	Running uint64 `protobuf:"varint,9,opt,name=running,proto3" json:"running,omitempty"`
+	// For how long it had been reporting by then, at least.
+	UptimeMs uint64 `protobuf:"varint,10,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"`
+	// True if that report was its last to the node: it has shut down, or reports to another node.
+	Left          bool `protobuf:"varint,11,opt,name=left,proto3" json:"left,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AppGateStatus) Reset() {
 	*x = AppGateStatus{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[32]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2495,7 +2675,7 @@ func (x *AppGateStatus) String() string {
 func (*AppGateStatus) ProtoMessage() {}
 
 func (x *AppGateStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[32]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2508,7 +2688,7 @@ func (x *AppGateStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppGateStatus.ProtoReflect.Descriptor instead.
 func (*AppGateStatus) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{32}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *AppGateStatus) GetId() string {
@@ -2567,6 +2747,27 @@ func (x *AppGateStatus) GetReportedAgoMs() uint64 {
 	return 0
 }
 
+func (x *AppGateStatus) GetRunning() uint64 {
+	if x != nil {
+		return x.Running
+	}
+	return 0
+}
+
+func (x *AppGateStatus) GetUptimeMs() uint64 {
+	if x != nil {
+		return x.UptimeMs
+	}
+	return 0
+}
+
+func (x *AppGateStatus) GetLeft() bool {
+	if x != nil {
+		return x.Left
+	}
+	return false
+}
+
 // GateTraffic describes the client requests that ended at a gate in the last minute.
 type GateTraffic struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -2589,7 +2790,7 @@ type GateTraffic struct {
 
 func (x *GateTraffic) Reset() {
 	*x = GateTraffic{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[33]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2601,7 +2802,7 @@ func (x *GateTraffic) String() string {
 func (*GateTraffic) ProtoMessage() {}
 
 func (x *GateTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[33]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2614,7 +2815,7 @@ func (x *GateTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GateTraffic.ProtoReflect.Descriptor instead.
 func (*GateTraffic) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{33}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *GateTraffic) GetRequests() *RequestCounts {
@@ -2676,15 +2877,17 @@ type OutcomeCount struct {
 	// "served", "failed", "refused" or "abandoned".
 	Outcome string `protobuf:"bytes,3,opt,name=outcome,proto3" json:"outcome,omitempty"`
 	// As in the metric hastate_gate_outcomes_total.
-	Reason        string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
-	Count         uint64 `protobuf:"varint,5,opt,name=count,proto3" json:"count,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	Count  uint64 `protobuf:"varint,5,opt,name=count,proto3" json:"count,omitempty"`
+	// How long ago the latest of them ended, in whole seconds. Gates of 0.7 leave it at 0.
+	LatestAgoSeconds uint32 `protobuf:"varint,6,opt,name=latest_ago_seconds,json=latestAgoSeconds,proto3" json:"latest_ago_seconds,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *OutcomeCount) Reset() {
 	*x = OutcomeCount{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[34]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2696,7 +2899,7 @@ func (x *OutcomeCount) String() string {
 func (*OutcomeCount) ProtoMessage() {}
 
 func (x *OutcomeCount) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[34]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2709,7 +2912,7 @@ func (x *OutcomeCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutcomeCount.ProtoReflect.Descriptor instead.
 func (*OutcomeCount) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{34}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *OutcomeCount) GetGroup() string {
@@ -2747,6 +2950,13 @@ func (x *OutcomeCount) GetCount() uint64 {
 	return 0
 }
 
+func (x *OutcomeCount) GetLatestAgoSeconds() uint32 {
+	if x != nil {
+		return x.LatestAgoSeconds
+	}
+	return 0
+}
+
 // GroupTraffic is one group's part of a GateTraffic.
 type GroupTraffic struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2760,7 +2970,7 @@ type GroupTraffic struct {
 
 func (x *GroupTraffic) Reset() {
 	*x = GroupTraffic{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[35]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2772,7 +2982,7 @@ func (x *GroupTraffic) String() string {
 func (*GroupTraffic) ProtoMessage() {}
 
 func (x *GroupTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[35]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2785,7 +2995,7 @@ func (x *GroupTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupTraffic.ProtoReflect.Descriptor instead.
 func (*GroupTraffic) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{35}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *GroupTraffic) GetRequests() *RequestCounts {
@@ -2834,7 +3044,7 @@ type GroupLoad struct {
 
 func (x *GroupLoad) Reset() {
 	*x = GroupLoad{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[36]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2846,7 +3056,7 @@ func (x *GroupLoad) String() string {
 func (*GroupLoad) ProtoMessage() {}
 
 func (x *GroupLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[36]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2859,7 +3069,7 @@ func (x *GroupLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupLoad.ProtoReflect.Descriptor instead.
 func (*GroupLoad) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{36}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *GroupLoad) GetGroup() string {
@@ -2915,7 +3125,7 @@ type ServerLoad struct {
 
 func (x *ServerLoad) Reset() {
 	*x = ServerLoad{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[37]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2927,7 +3137,7 @@ func (x *ServerLoad) String() string {
 func (*ServerLoad) ProtoMessage() {}
 
 func (x *ServerLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[37]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2940,7 +3150,7 @@ func (x *ServerLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerLoad.ProtoReflect.Descriptor instead.
 func (*ServerLoad) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{37}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ServerLoad) GetRunning() uint32 {
@@ -2983,7 +3193,7 @@ var File_hastate_v1_cluster_proto protoreflect.FileDescriptor
 const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"\x18hastate/v1/cluster.proto\x12\n" +
-	"hastate.v1\x1a\x1dhastate/v1/availability.proto\x1a\x17hastate/v1/common.proto\x1a\x16hastate/v1/group.proto\"F\n" +
+	"hastate.v1\x1a\x1dhastate/v1/availability.proto\x1a\x17hastate/v1/common.proto\x1a\x16hastate/v1/group.proto\x1a\x16hastate/v1/model.proto\"F\n" +
 	"\x15UpgradeClusterRequest\x12\x17\n" +
 	"\adry_run\x18\x01 \x01(\bR\x06dryRun\x12\x14\n" +
 	"\x05level\x18\x02 \x01(\rR\x05level\"\x9f\x01\n" +
@@ -3010,13 +3220,15 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\rapplied_index\x18\b \x01(\x04R\fappliedIndex\x12\x18\n" +
 	"\aversion\x18\t \x01(\tR\aversion\x12\x1a\n" +
 	"\breplaces\x18\n" +
-	" \x01(\tR\breplaces\"l\n" +
+	" \x01(\tR\breplaces\"\x8d\x01\n" +
 	"\rStatusRequest\x12\x1b\n" +
 	"\twith_hash\x18\x01 \x01(\bR\bwithHash\x12\x1d\n" +
 	"\n" +
 	"ask_others\x18\x02 \x01(\bR\taskOthers\x12\x1f\n" +
 	"\vonly_leader\x18\x03 \x01(\bR\n" +
-	"onlyLeader\"\xb0\x0e\n" +
+	"onlyLeader\x12\x1f\n" +
+	"\vwith_output\x18\x04 \x01(\bR\n" +
+	"withOutput\"\xd8\x0f\n" +
 	"\x0eStatusResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12\x1d\n" +
 	"\n" +
@@ -3057,13 +3269,25 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\x0fproblem_details\x18R \x03(\v2\x13.hastate.v1.ProblemR\x0eproblemDetails\x12N\n" +
 	"\x13client_certificates\x18U \x03(\v2\x1d.hastate.v1.ClientCertificateR\x12clientCertificates\x12<\n" +
 	"\rdrained_hosts\x18Z \x03(\v2\x17.hastate.v1.DrainedHostR\fdrainedHosts\x12\x1c\n" +
-	"\tendpoints\x18[ \x03(\tR\tendpoints\x1aC\n" +
+	"\tendpoints\x18[ \x03(\tR\tendpoints\x120\n" +
+	"\bheadline\x18\\ \x01(\v2\x14.hastate.v1.HeadlineR\bheadline\x12/\n" +
+	"\brollouts\x18] \x03(\v2\x13.hastate.v1.RolloutR\brollouts\x12C\n" +
+	"\x10silent_app_gates\x18^ \x03(\v2\x19.hastate.v1.AppGateStatusR\x0esilentAppGates\x1aC\n" +
 	"\x15FailingPrimariesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aE\n" +
 	"\x17ProblemSinceUnixMsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\x88\x01\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"g\n" +
+	"\bHeadline\x12\x14\n" +
+	"\x05level\x18\x01 \x01(\tR\x05level\x12\x12\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\x121\n" +
+	"\x06groups\x18\x03 \x03(\v2\x19.hastate.v1.GroupHeadlineR\x06groups\"i\n" +
+	"\rGroupHeadline\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
+	"\x05state\x18\x02 \x01(\tR\x05state\x12\x14\n" +
+	"\x05level\x18\x03 \x01(\tR\x05level\x12\x16\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\"\x88\x01\n" +
 	"\vDrainedHost\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x19\n" +
 	"\bnode_ids\x18\x02 \x03(\tR\anodeIds\x12\x0e\n" +
@@ -3185,7 +3409,7 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"GateStatus\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x10\n" +
 	"\x03url\x18\x02 \x01(\tR\x03url\x121\n" +
-	"\atraffic\x18\x03 \x01(\v2\x17.hastate.v1.GateTrafficR\atraffic\"\xa8\x02\n" +
+	"\atraffic\x18\x03 \x01(\v2\x17.hastate.v1.GateTrafficR\atraffic\"\xf3\x02\n" +
 	"\rAppGateStatus\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -3194,7 +3418,11 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\aaddress\x18\x05 \x01(\tR\aaddress\x12%\n" +
 	"\x0ecertificate_id\x18\x06 \x01(\tR\rcertificateId\x12=\n" +
 	"\x1bcertificate_expires_unix_ms\x18\a \x01(\x03R\x18certificateExpiresUnixMs\x12&\n" +
-	"\x0freported_ago_ms\x18\b \x01(\x04R\rreportedAgoMs\"\x9e\x03\n" +
+	"\x0freported_ago_ms\x18\b \x01(\x04R\rreportedAgoMs\x12\x18\n" +
+	"\arunning\x18\t \x01(\x04R\arunning\x12\x1b\n" +
+	"\tuptime_ms\x18\n" +
+	" \x01(\x04R\buptimeMs\x12\x12\n" +
+	"\x04left\x18\v \x01(\bR\x04left\"\x9e\x03\n" +
 	"\vGateTraffic\x125\n" +
 	"\brequests\x18\x01 \x01(\v2\x19.hastate.v1.RequestCountsR\brequests\x12$\n" +
 	"\x0efirst_token_ms\x18\x02 \x01(\x04R\ffirstTokenMs\x12-\n" +
@@ -3205,13 +3433,14 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\boutcomes\x18\a \x03(\v2\x18.hastate.v1.OutcomeCountR\boutcomes\x1aT\n" +
 	"\fByGroupEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12.\n" +
-	"\x05value\x18\x02 \x01(\v2\x18.hastate.v1.GroupTrafficR\x05value:\x028\x01\"~\n" +
+	"\x05value\x18\x02 \x01(\v2\x18.hastate.v1.GroupTrafficR\x05value:\x028\x01\"\xac\x01\n" +
 	"\fOutcomeCount\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x18\n" +
 	"\aoutcome\x18\x03 \x01(\tR\aoutcome\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x14\n" +
-	"\x05count\x18\x05 \x01(\x04R\x05count\"\xa3\x01\n" +
+	"\x05count\x18\x05 \x01(\x04R\x05count\x12,\n" +
+	"\x12latest_ago_seconds\x18\x06 \x01(\rR\x10latestAgoSeconds\"\xa3\x01\n" +
 	"\fGroupTraffic\x125\n" +
 	"\brequests\x18\x01 \x01(\v2\x19.hastate.v1.RequestCountsR\brequests\x12$\n" +
 	"\x0efirst_token_ms\x18\x02 \x01(\x04R\ffirstTokenMs\x12\x18\n" +
@@ -3261,7 +3490,7 @@ func file_hastate_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
+var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
 var file_hastate_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                    // 0: hastate.v1.MemberRole
 	(*UpgradeClusterRequest)(nil),      // 1: hastate.v1.UpgradeClusterRequest
@@ -3270,128 +3499,135 @@ var file_hastate_v1_cluster_proto_goTypes = []any{
 	(*Member)(nil),                     // 4: hastate.v1.Member
 	(*StatusRequest)(nil),              // 5: hastate.v1.StatusRequest
 	(*StatusResponse)(nil),             // 6: hastate.v1.StatusResponse
-	(*DrainedHost)(nil),                // 7: hastate.v1.DrainedHost
-	(*Problem)(nil),                    // 8: hastate.v1.Problem
-	(*FleetRevision)(nil),              // 9: hastate.v1.FleetRevision
-	(*ResumeSupport)(nil),              // 10: hastate.v1.ResumeSupport
-	(*ReplicaLag)(nil),                 // 11: hastate.v1.ReplicaLag
-	(*Quorum)(nil),                     // 12: hastate.v1.Quorum
-	(*Standbys)(nil),                   // 13: hastate.v1.Standbys
-	(*IneligibleStandby)(nil),          // 14: hastate.v1.IneligibleStandby
-	(*ClientCertificate)(nil),          // 15: hastate.v1.ClientCertificate
-	(*ListMembersRequest)(nil),         // 16: hastate.v1.ListMembersRequest
-	(*ListMembersResponse)(nil),        // 17: hastate.v1.ListMembersResponse
-	(*AddMemberRequest)(nil),           // 18: hastate.v1.AddMemberRequest
-	(*AddMemberResponse)(nil),          // 19: hastate.v1.AddMemberResponse
-	(*RemoveMemberRequest)(nil),        // 20: hastate.v1.RemoveMemberRequest
-	(*RemoveMemberResponse)(nil),       // 21: hastate.v1.RemoveMemberResponse
-	(*PromoteMemberRequest)(nil),       // 22: hastate.v1.PromoteMemberRequest
-	(*PromoteMemberResponse)(nil),      // 23: hastate.v1.PromoteMemberResponse
-	(*DemoteMemberRequest)(nil),        // 24: hastate.v1.DemoteMemberRequest
-	(*DemoteMemberResponse)(nil),       // 25: hastate.v1.DemoteMemberResponse
-	(*TransferLeadershipRequest)(nil),  // 26: hastate.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 27: hastate.v1.TransferLeadershipResponse
-	(*SaveSnapshotRequest)(nil),        // 28: hastate.v1.SaveSnapshotRequest
-	(*SaveSnapshotResponse)(nil),       // 29: hastate.v1.SaveSnapshotResponse
-	(*RestoreSnapshotRequest)(nil),     // 30: hastate.v1.RestoreSnapshotRequest
-	(*RestoreSnapshotResponse)(nil),    // 31: hastate.v1.RestoreSnapshotResponse
-	(*GateStatus)(nil),                 // 32: hastate.v1.GateStatus
-	(*AppGateStatus)(nil),              // 33: hastate.v1.AppGateStatus
-	(*GateTraffic)(nil),                // 34: hastate.v1.GateTraffic
-	(*OutcomeCount)(nil),               // 35: hastate.v1.OutcomeCount
-	(*GroupTraffic)(nil),               // 36: hastate.v1.GroupTraffic
-	(*GroupLoad)(nil),                  // 37: hastate.v1.GroupLoad
-	(*ServerLoad)(nil),                 // 38: hastate.v1.ServerLoad
-	nil,                                // 39: hastate.v1.FeatureLevels.MembersEntry
-	nil,                                // 40: hastate.v1.StatusResponse.FailingPrimariesEntry
-	nil,                                // 41: hastate.v1.StatusResponse.ProblemSinceUnixMsEntry
-	nil,                                // 42: hastate.v1.FleetRevision.HostDigestsEntry
-	nil,                                // 43: hastate.v1.Standbys.ModesEntry
-	nil,                                // 44: hastate.v1.GateTraffic.ByGroupEntry
-	(*ReplyHeader)(nil),                // 45: hastate.v1.ReplyHeader
-	(*Group)(nil),                      // 46: hastate.v1.Group
-	(*Instance)(nil),                   // 47: hastate.v1.Instance
-	(*Primary)(nil),                    // 48: hastate.v1.Primary
-	(*Drain)(nil),                      // 49: hastate.v1.Drain
-	(*ServerUptime)(nil),               // 50: hastate.v1.ServerUptime
-	(*Spare)(nil),                      // 51: hastate.v1.Spare
-	(ReadLevel)(0),                     // 52: hastate.v1.ReadLevel
-	(*RequestCounts)(nil),              // 53: hastate.v1.RequestCounts
+	(*Headline)(nil),                   // 7: hastate.v1.Headline
+	(*GroupHeadline)(nil),              // 8: hastate.v1.GroupHeadline
+	(*DrainedHost)(nil),                // 9: hastate.v1.DrainedHost
+	(*Problem)(nil),                    // 10: hastate.v1.Problem
+	(*FleetRevision)(nil),              // 11: hastate.v1.FleetRevision
+	(*ResumeSupport)(nil),              // 12: hastate.v1.ResumeSupport
+	(*ReplicaLag)(nil),                 // 13: hastate.v1.ReplicaLag
+	(*Quorum)(nil),                     // 14: hastate.v1.Quorum
+	(*Standbys)(nil),                   // 15: hastate.v1.Standbys
+	(*IneligibleStandby)(nil),          // 16: hastate.v1.IneligibleStandby
+	(*ClientCertificate)(nil),          // 17: hastate.v1.ClientCertificate
+	(*ListMembersRequest)(nil),         // 18: hastate.v1.ListMembersRequest
+	(*ListMembersResponse)(nil),        // 19: hastate.v1.ListMembersResponse
+	(*AddMemberRequest)(nil),           // 20: hastate.v1.AddMemberRequest
+	(*AddMemberResponse)(nil),          // 21: hastate.v1.AddMemberResponse
+	(*RemoveMemberRequest)(nil),        // 22: hastate.v1.RemoveMemberRequest
+	(*RemoveMemberResponse)(nil),       // 23: hastate.v1.RemoveMemberResponse
+	(*PromoteMemberRequest)(nil),       // 24: hastate.v1.PromoteMemberRequest
+	(*PromoteMemberResponse)(nil),      // 25: hastate.v1.PromoteMemberResponse
+	(*DemoteMemberRequest)(nil),        // 26: hastate.v1.DemoteMemberRequest
+	(*DemoteMemberResponse)(nil),       // 27: hastate.v1.DemoteMemberResponse
+	(*TransferLeadershipRequest)(nil),  // 28: hastate.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 29: hastate.v1.TransferLeadershipResponse
+	(*SaveSnapshotRequest)(nil),        // 30: hastate.v1.SaveSnapshotRequest
+	(*SaveSnapshotResponse)(nil),       // 31: hastate.v1.SaveSnapshotResponse
+	(*RestoreSnapshotRequest)(nil),     // 32: hastate.v1.RestoreSnapshotRequest
+	(*RestoreSnapshotResponse)(nil),    // 33: hastate.v1.RestoreSnapshotResponse
+	(*GateStatus)(nil),                 // 34: hastate.v1.GateStatus
+	(*AppGateStatus)(nil),              // 35: hastate.v1.AppGateStatus
+	(*GateTraffic)(nil),                // 36: hastate.v1.GateTraffic
+	(*OutcomeCount)(nil),               // 37: hastate.v1.OutcomeCount
+	(*GroupTraffic)(nil),               // 38: hastate.v1.GroupTraffic
+	(*GroupLoad)(nil),                  // 39: hastate.v1.GroupLoad
+	(*ServerLoad)(nil),                 // 40: hastate.v1.ServerLoad
+	nil,                                // 41: hastate.v1.FeatureLevels.MembersEntry
+	nil,                                // 42: hastate.v1.StatusResponse.FailingPrimariesEntry
+	nil,                                // 43: hastate.v1.StatusResponse.ProblemSinceUnixMsEntry
+	nil,                                // 44: hastate.v1.FleetRevision.HostDigestsEntry
+	nil,                                // 45: hastate.v1.Standbys.ModesEntry
+	nil,                                // 46: hastate.v1.GateTraffic.ByGroupEntry
+	(*ReplyHeader)(nil),                // 47: hastate.v1.ReplyHeader
+	(*Group)(nil),                      // 48: hastate.v1.Group
+	(*Instance)(nil),                   // 49: hastate.v1.Instance
+	(*Primary)(nil),                    // 50: hastate.v1.Primary
+	(*Drain)(nil),                      // 51: hastate.v1.Drain
+	(*ServerUptime)(nil),               // 52: hastate.v1.ServerUptime
+	(*Rollout)(nil),                    // 53: hastate.v1.Rollout
+	(*Spare)(nil),                      // 54: hastate.v1.Spare
+	(ReadLevel)(0),                     // 55: hastate.v1.ReadLevel
+	(*RequestCounts)(nil),              // 56: hastate.v1.RequestCounts
 }
 var file_hastate_v1_cluster_proto_depIdxs = []int32{
-	45, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
-	39, // 1: hastate.v1.FeatureLevels.members:type_name -> hastate.v1.FeatureLevels.MembersEntry
+	47, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
+	41, // 1: hastate.v1.FeatureLevels.members:type_name -> hastate.v1.FeatureLevels.MembersEntry
 	0,  // 2: hastate.v1.Member.role:type_name -> hastate.v1.MemberRole
-	45, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
+	47, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
 	4,  // 4: hastate.v1.StatusResponse.members:type_name -> hastate.v1.Member
-	46, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
-	47, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
-	48, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
-	49, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
-	12, // 9: hastate.v1.StatusResponse.quorum:type_name -> hastate.v1.Quorum
-	13, // 10: hastate.v1.StatusResponse.standbys:type_name -> hastate.v1.Standbys
+	48, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
+	49, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
+	50, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
+	51, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
+	14, // 9: hastate.v1.StatusResponse.quorum:type_name -> hastate.v1.Quorum
+	15, // 10: hastate.v1.StatusResponse.standbys:type_name -> hastate.v1.Standbys
 	3,  // 11: hastate.v1.StatusResponse.feature_levels:type_name -> hastate.v1.FeatureLevels
-	11, // 12: hastate.v1.StatusResponse.replicas:type_name -> hastate.v1.ReplicaLag
-	32, // 13: hastate.v1.StatusResponse.gates:type_name -> hastate.v1.GateStatus
-	40, // 14: hastate.v1.StatusResponse.failing_primaries:type_name -> hastate.v1.StatusResponse.FailingPrimariesEntry
-	10, // 15: hastate.v1.StatusResponse.resume_support:type_name -> hastate.v1.ResumeSupport
-	33, // 16: hastate.v1.StatusResponse.app_gates:type_name -> hastate.v1.AppGateStatus
-	9,  // 17: hastate.v1.StatusResponse.fleet:type_name -> hastate.v1.FleetRevision
-	50, // 18: hastate.v1.StatusResponse.uptimes:type_name -> hastate.v1.ServerUptime
-	41, // 19: hastate.v1.StatusResponse.problem_since_unix_ms:type_name -> hastate.v1.StatusResponse.ProblemSinceUnixMsEntry
-	8,  // 20: hastate.v1.StatusResponse.problem_details:type_name -> hastate.v1.Problem
-	15, // 21: hastate.v1.StatusResponse.client_certificates:type_name -> hastate.v1.ClientCertificate
-	7,  // 22: hastate.v1.StatusResponse.drained_hosts:type_name -> hastate.v1.DrainedHost
-	8,  // 23: hastate.v1.Problem.related:type_name -> hastate.v1.Problem
-	42, // 24: hastate.v1.FleetRevision.host_digests:type_name -> hastate.v1.FleetRevision.HostDigestsEntry
-	14, // 25: hastate.v1.Standbys.ineligible:type_name -> hastate.v1.IneligibleStandby
-	43, // 26: hastate.v1.Standbys.modes:type_name -> hastate.v1.Standbys.ModesEntry
-	51, // 27: hastate.v1.Standbys.spares:type_name -> hastate.v1.Spare
-	52, // 28: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
-	45, // 29: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
-	4,  // 30: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
-	45, // 31: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	4,  // 32: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
-	45, // 33: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	45, // 34: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	45, // 35: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	45, // 36: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
-	52, // 37: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
-	45, // 38: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
-	34, // 39: hastate.v1.GateStatus.traffic:type_name -> hastate.v1.GateTraffic
-	34, // 40: hastate.v1.AppGateStatus.traffic:type_name -> hastate.v1.GateTraffic
-	53, // 41: hastate.v1.GateTraffic.requests:type_name -> hastate.v1.RequestCounts
-	37, // 42: hastate.v1.GateTraffic.groups:type_name -> hastate.v1.GroupLoad
-	44, // 43: hastate.v1.GateTraffic.by_group:type_name -> hastate.v1.GateTraffic.ByGroupEntry
-	35, // 44: hastate.v1.GateTraffic.outcomes:type_name -> hastate.v1.OutcomeCount
-	53, // 45: hastate.v1.GroupTraffic.requests:type_name -> hastate.v1.RequestCounts
-	38, // 46: hastate.v1.GroupLoad.server:type_name -> hastate.v1.ServerLoad
-	36, // 47: hastate.v1.GateTraffic.ByGroupEntry.value:type_name -> hastate.v1.GroupTraffic
-	5,  // 48: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
-	16, // 49: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
-	18, // 50: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
-	20, // 51: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
-	22, // 52: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
-	24, // 53: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
-	26, // 54: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
-	28, // 55: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
-	30, // 56: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
-	1,  // 57: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
-	6,  // 58: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
-	17, // 59: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
-	19, // 60: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
-	21, // 61: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
-	23, // 62: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
-	25, // 63: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
-	27, // 64: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
-	29, // 65: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
-	31, // 66: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
-	2,  // 67: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
-	58, // [58:68] is the sub-list for method output_type
-	48, // [48:58] is the sub-list for method input_type
-	48, // [48:48] is the sub-list for extension type_name
-	48, // [48:48] is the sub-list for extension extendee
-	0,  // [0:48] is the sub-list for field type_name
+	13, // 12: hastate.v1.StatusResponse.replicas:type_name -> hastate.v1.ReplicaLag
+	34, // 13: hastate.v1.StatusResponse.gates:type_name -> hastate.v1.GateStatus
+	42, // 14: hastate.v1.StatusResponse.failing_primaries:type_name -> hastate.v1.StatusResponse.FailingPrimariesEntry
+	12, // 15: hastate.v1.StatusResponse.resume_support:type_name -> hastate.v1.ResumeSupport
+	35, // 16: hastate.v1.StatusResponse.app_gates:type_name -> hastate.v1.AppGateStatus
+	11, // 17: hastate.v1.StatusResponse.fleet:type_name -> hastate.v1.FleetRevision
+	52, // 18: hastate.v1.StatusResponse.uptimes:type_name -> hastate.v1.ServerUptime
+	43, // 19: hastate.v1.StatusResponse.problem_since_unix_ms:type_name -> hastate.v1.StatusResponse.ProblemSinceUnixMsEntry
+	10, // 20: hastate.v1.StatusResponse.problem_details:type_name -> hastate.v1.Problem
+	17, // 21: hastate.v1.StatusResponse.client_certificates:type_name -> hastate.v1.ClientCertificate
+	9,  // 22: hastate.v1.StatusResponse.drained_hosts:type_name -> hastate.v1.DrainedHost
+	7,  // 23: hastate.v1.StatusResponse.headline:type_name -> hastate.v1.Headline
+	53, // 24: hastate.v1.StatusResponse.rollouts:type_name -> hastate.v1.Rollout
+	35, // 25: hastate.v1.StatusResponse.silent_app_gates:type_name -> hastate.v1.AppGateStatus
+	8,  // 26: hastate.v1.Headline.groups:type_name -> hastate.v1.GroupHeadline
+	10, // 27: hastate.v1.Problem.related:type_name -> hastate.v1.Problem
+	44, // 28: hastate.v1.FleetRevision.host_digests:type_name -> hastate.v1.FleetRevision.HostDigestsEntry
+	16, // 29: hastate.v1.Standbys.ineligible:type_name -> hastate.v1.IneligibleStandby
+	45, // 30: hastate.v1.Standbys.modes:type_name -> hastate.v1.Standbys.ModesEntry
+	54, // 31: hastate.v1.Standbys.spares:type_name -> hastate.v1.Spare
+	55, // 32: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
+	47, // 33: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
+	4,  // 34: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
+	47, // 35: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	4,  // 36: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
+	47, // 37: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	47, // 38: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	47, // 39: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	47, // 40: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
+	55, // 41: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
+	47, // 42: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
+	36, // 43: hastate.v1.GateStatus.traffic:type_name -> hastate.v1.GateTraffic
+	36, // 44: hastate.v1.AppGateStatus.traffic:type_name -> hastate.v1.GateTraffic
+	56, // 45: hastate.v1.GateTraffic.requests:type_name -> hastate.v1.RequestCounts
+	39, // 46: hastate.v1.GateTraffic.groups:type_name -> hastate.v1.GroupLoad
+	46, // 47: hastate.v1.GateTraffic.by_group:type_name -> hastate.v1.GateTraffic.ByGroupEntry
+	37, // 48: hastate.v1.GateTraffic.outcomes:type_name -> hastate.v1.OutcomeCount
+	56, // 49: hastate.v1.GroupTraffic.requests:type_name -> hastate.v1.RequestCounts
+	40, // 50: hastate.v1.GroupLoad.server:type_name -> hastate.v1.ServerLoad
+	38, // 51: hastate.v1.GateTraffic.ByGroupEntry.value:type_name -> hastate.v1.GroupTraffic
+	5,  // 52: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
+	18, // 53: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
+	20, // 54: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
+	22, // 55: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
+	24, // 56: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
+	26, // 57: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
+	28, // 58: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
+	30, // 59: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
+	32, // 60: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
+	1,  // 61: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
+	6,  // 62: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
+	19, // 63: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
+	21, // 64: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
+	23, // 65: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
+	25, // 66: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
+	27, // 67: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
+	29, // 68: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
+	31, // 69: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
+	33, // 70: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
+	2,  // 71: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
+	62, // [62:72] is the sub-list for method output_type
+	52, // [52:62] is the sub-list for method input_type
+	52, // [52:52] is the sub-list for extension type_name
+	52, // [52:52] is the sub-list for extension extendee
+	0,  // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_cluster_proto_init() }
@@ -3402,13 +3638,14 @@ func file_hastate_v1_cluster_proto_init() {
 	file_hastate_v1_availability_proto_init()
 	file_hastate_v1_common_proto_init()
 	file_hastate_v1_group_proto_init()
+	file_hastate_v1_model_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_cluster_proto_rawDesc), len(file_hastate_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   44,
+			NumMessages:   46,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

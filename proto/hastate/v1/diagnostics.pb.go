@@ -26,7 +26,9 @@ const (
 type GetTrendRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Empty means "default".
-	Group         string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// Merge the records of all voters that respond, so that every node gives the same response.
+	AskOthers     bool `protobuf:"varint,2,opt,name=ask_others,json=askOthers,proto3" json:"ask_others,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -66,6 +68,13 @@ func (x *GetTrendRequest) GetGroup() string {
 		return x.Group
 	}
 	return ""
+}
+
+func (x *GetTrendRequest) GetAskOthers() bool {
+	if x != nil {
+		return x.AskOthers
+	}
+	return false
 }
 
 type GetTrendResponse struct {
@@ -148,7 +157,9 @@ type TrendSample struct {
 	// Mean time to the first token; 0 if no request was timed.
 	FirstTokenMs uint64 `protobuf:"varint,8,opt,name=first_token_ms,json=firstTokenMs,proto3" json:"first_token_ms,omitempty"`
 	// Servers that take requests.
-	Serving       uint64 `protobuf:"varint,9,opt,name=serving,proto3" json:"serving,omitempty"`
+	Serving uint64 `protobuf:"varint,9,opt,name=serving,proto3" json:"serving,omitempty"`
+	// The members that responded to the voter which took the sample.
+	Responding    uint32 `protobuf:"varint,10,opt,name=responding,proto3" json:"responding,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -242,6 +253,13 @@ func (x *TrendSample) GetFirstTokenMs() uint64 {
 func (x *TrendSample) GetServing() uint64 {
 	if x != nil {
 		return x.Serving
+	}
+	return 0
+}
+
+func (x *TrendSample) GetResponding() uint32 {
+	if x != nil {
+		return x.Responding
 	}
 	return 0
 }
@@ -358,13 +376,15 @@ var File_hastate_v1_diagnostics_proto protoreflect.FileDescriptor
 const file_hastate_v1_diagnostics_proto_rawDesc = "" +
 	"\n" +
 	"\x1chastate/v1/diagnostics.proto\x12\n" +
-	"hastate.v1\x1a\x17hastate/v1/common.proto\x1a\x16hastate/v1/group.proto\"'\n" +
+	"hastate.v1\x1a\x17hastate/v1/common.proto\x1a\x16hastate/v1/group.proto\"F\n" +
 	"\x0fGetTrendRequest\x12\x14\n" +
-	"\x05group\x18\x01 \x01(\tR\x05group\"\xb2\x01\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1d\n" +
+	"\n" +
+	"ask_others\x18\x02 \x01(\bR\taskOthers\"\xb2\x01\n" +
 	"\x10GetTrendResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x121\n" +
 	"\asamples\x18\x02 \x03(\v2\x17.hastate.v1.TrendSampleR\asamples\x12:\n" +
-	"\flost_servers\x18\x03 \x03(\v2\x17.hastate.v1.ServerEventR\vlostServers\"\xfc\x01\n" +
+	"\flost_servers\x18\x03 \x03(\v2\x17.hastate.v1.ServerEventR\vlostServers\"\x9c\x02\n" +
 	"\vTrendSample\x12\x17\n" +
 	"\aunix_ms\x18\x01 \x01(\x03R\x06unixMs\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x16\n" +
@@ -374,7 +394,11 @@ const file_hastate_v1_diagnostics_proto_rawDesc = "" +
 	"\tabandoned\x18\x06 \x01(\x04R\tabandoned\x12\x16\n" +
 	"\x06queued\x18\a \x01(\x04R\x06queued\x12$\n" +
 	"\x0efirst_token_ms\x18\b \x01(\x04R\ffirstTokenMs\x12\x18\n" +
-	"\aserving\x18\t \x01(\x04R\aserving\"\x17\n" +
+	"\aserving\x18\t \x01(\x04R\aserving\x12\x1e\n" +
+	"\n" +
+	"responding\x18\n" +
+	" \x01(\rR\n" +
+	"responding\"\x17\n" +
 	"\x15GetDiagnosticsRequest\"\xa9\x01\n" +
 	"\x16GetDiagnosticsResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12\x18\n" +

@@ -1098,6 +1098,12 @@ type ServerEvent struct {
 	Reason string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
 	// When it was back in service; 0 if it is not yet.
 	ReturnedUnixMs int64 `protobuf:"varint,6,opt,name=returned_unix_ms,json=returnedUnixMs,proto3" json:"returned_unix_ms,omitempty"`
+	// The last lines that a crashed server printed, after up to three earlier ones that report an error. "[...]" stands for
+	// lines that are left out. They may hold a prompt, so they need with_output in the request, and the operator role.
+	// A status has fewer lines than the history.
+	Output []string `protobuf:"bytes,7,rep,name=output,proto3" json:"output,omitempty"`
+	// True if the node has such lines, and this response leaves them out.
+	OutputWithheld bool `protobuf:"varint,8,opt,name=output_withheld,json=outputWithheld,proto3" json:"output_withheld,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -1172,6 +1178,20 @@ func (x *ServerEvent) GetReturnedUnixMs() int64 {
 		return x.ReturnedUnixMs
 	}
 	return 0
+}
+
+func (x *ServerEvent) GetOutput() []string {
+	if x != nil {
+		return x.Output
+	}
+	return nil
+}
+
+func (x *ServerEvent) GetOutputWithheld() bool {
+	if x != nil {
+		return x.OutputWithheld
+	}
+	return false
 }
 
 // InstanceTags steer the choice of a candidate.
@@ -3154,7 +3174,9 @@ type HistoryRequest struct {
 	// With READ_LEVEL_LOCAL it is what the node asked has, which may be old, and needs no leader.
 	Level ReadLevel `protobuf:"varint,3,opt,name=level,proto3,enum=hastate.v1.ReadLevel" json:"level,omitempty"`
 	// Ask the other nodes for what only they remember, also with READ_LEVEL_LOCAL.
-	AskOthers     bool `protobuf:"varint,4,opt,name=ask_others,json=askOthers,proto3" json:"ask_others,omitempty"`
+	AskOthers bool `protobuf:"varint,4,opt,name=ask_others,json=askOthers,proto3" json:"ask_others,omitempty"`
+	// Fill in ServerEvent.output, if the caller may read it.
+	WithOutput    bool `protobuf:"varint,5,opt,name=with_output,json=withOutput,proto3" json:"with_output,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3213,6 +3235,13 @@ func (x *HistoryRequest) GetLevel() ReadLevel {
 func (x *HistoryRequest) GetAskOthers() bool {
 	if x != nil {
 		return x.AskOthers
+	}
+	return false
+}
+
+func (x *HistoryRequest) GetWithOutput() bool {
+	if x != nil {
+		return x.WithOutput
 	}
 	return false
 }
@@ -3407,14 +3436,16 @@ const file_hastate_v1_group_proto_rawDesc = "" +
 	"\n" +
 	"last_event\x18\x05 \x01(\v2\x17.hastate.v1.ServerEventR\tlastEvent\x12&\n" +
 	"\x0fworker_node_ids\x18\x06 \x03(\tR\rworkerNodeIdsB\v\n" +
-	"\t_restarts\"\xab\x01\n" +
+	"\t_restarts\"\xec\x01\n" +
 	"\vServerEvent\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x17\n" +
 	"\aunix_ms\x18\x03 \x01(\x03R\x06unixMs\x12\x12\n" +
 	"\x04kind\x18\x04 \x01(\tR\x04kind\x12\x16\n" +
 	"\x06reason\x18\x05 \x01(\tR\x06reason\x12(\n" +
-	"\x10returned_unix_ms\x18\x06 \x01(\x03R\x0ereturnedUnixMs\"_\n" +
+	"\x10returned_unix_ms\x18\x06 \x01(\x03R\x0ereturnedUnixMs\x12\x16\n" +
+	"\x06output\x18\a \x03(\tR\x06output\x12'\n" +
+	"\x0foutput_withheld\x18\b \x01(\bR\x0eoutputWithheld\"_\n" +
 	"\fInstanceTags\x12\x1f\n" +
 	"\vno_failover\x18\x01 \x01(\bR\n" +
 	"noFailover\x12\x1a\n" +
@@ -3563,13 +3594,15 @@ const file_hastate_v1_group_proto_rawDesc = "" +
 	"\rResumeRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\"A\n" +
 	"\x0eResumeResponse\x12/\n" +
-	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\"\x88\x01\n" +
+	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\"\xa9\x01\n" +
 	"\x0eHistoryRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\x12+\n" +
 	"\x05level\x18\x03 \x01(\x0e2\x15.hastate.v1.ReadLevelR\x05level\x12\x1d\n" +
 	"\n" +
-	"ask_others\x18\x04 \x01(\bR\taskOthers\"\xf5\x03\n" +
+	"ask_others\x18\x04 \x01(\bR\taskOthers\x12\x1f\n" +
+	"\vwith_output\x18\x05 \x01(\bR\n" +
+	"withOutput\"\xf5\x03\n" +
 	"\x0fHistoryResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x128\n" +
 	"\vtransitions\x18\x02 \x03(\v2\x16.hastate.v1.TransitionR\vtransitions\x124\n" +

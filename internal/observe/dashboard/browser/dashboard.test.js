@@ -118,7 +118,7 @@ test("dashboard", async (t) => {
 
   await step("shows a second group and its history", async () => {
     await cluster.hactl("group", "set", "embed", "--max-lag", "9", "--yes");
-    await see("h1", "Group embed has no serving primary");
+    await see("h1", "Clients of embed are not served");
     await page.getByLabel("Show history of group").selectOption("embed");
     await see("#timeline", "has not had a primary");
     await cluster.hactl("group", "delete", "embed", "--yes");
@@ -192,7 +192,7 @@ test("dashboard", async (t) => {
     assert.match(await page.title(), /^Stale/);
     await cluster.kill(survivors[0]);
     survivors[1].kill("SIGCONT");
-    await see("h1", "Quorum is lost");
+    await see("h1", "quorum is lost");
     await see(".verdict", "What to do: start the nodes");
     await see("#live", "live");
   });

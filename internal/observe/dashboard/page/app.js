@@ -5,6 +5,8 @@
 const OVERDUE_MS = 5000;
 const POLL_TIMEOUT_MS = 30000;
 const RETRY_MS = 2000;
+/** The longest reason that the cluster accepts, as hastate.MaxTextBytes. */
+const MAX_REASON_BYTES = 256;
 const HALF_DAY_MS = 12 * 60 * 60 * 1000;
 
 /**
@@ -49,7 +51,7 @@ async function request(path, options) {
 
 /**
  * Makes the children of target equal to those of source. It keeps existing nodes, and with them
- * the keyboard focus, the text selection and open details.
+ * the keyboard focus and the text selection.
  * @param {Node} target
  * @param {Node} source
  */
@@ -60,7 +62,7 @@ function merge(target, source) {
     if (!old) target.appendChild(node);
     else if (old.nodeName !== node.nodeName) old.replaceWith(node);
     else if (old instanceof Element && node instanceof Element) {
-      for (const name of old.getAttributeNames()) if (name !== "open" && !node.hasAttribute(name)) old.removeAttribute(name);
+      for (const name of old.getAttributeNames()) if (!node.hasAttribute(name)) old.removeAttribute(name);
       for (const { name, value } of node.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
       merge(old, node);
     } else if (old.nodeValue !== node.nodeValue) old.nodeValue = node.nodeValue;
@@ -76,8 +78,19 @@ function localizeTimes(content) {
   for (const element of content.querySelectorAll("time[data-unix-ms]")) {
     const time = new Date(Number(element.getAttribute("data-unix-ms")));
     const isOld = Date.now() - time.getTime() > HALF_DAY_MS;
-    element.textContent = time.toLocaleString([], { timeStyle: "short", dateStyle: isOld ? "medium" : undefined });
+    const timeStyle = element.hasAttribute("data-seconds-shown") ? "medium" : "short";
+    element.textContent = time.toLocaleString([], { timeStyle, dateStyle: isOld ? "medium" : undefined });
   }
+}
+
+/**
+ * Gives the keyboard focus to a group's card, if no visible element has it.
+ * @param {Element | null | undefined} card
+ */
+function keepFocus(card) {
+  const focused = document.activeElement;
+  const isLost = focused === document.body || !focused?.checkVisibility() || focused.matches(":disabled");
+  if (isLost && card instanceof HTMLElement) card.focus({ preventScroll: true });
 }
 
 const groups = find("#group", HTMLSelectElement);
@@ -93,6 +106,21 @@ class Panel {
     this.due = 0;
     this.error = "";
     this.loading = false;
+    /** @type {Map<string | undefined, boolean>} Whether each details element is open, by its key. */
+    this.opened = new Map();
+  }
+
+  /**
+   * Shows new content. A details element stays open also if it moves, or is absent for a while.
+   * @param {DocumentFragment} content
+   */
+  update(content) {
+    for (const details of this.content.querySelectorAll("details")) this.opened.set(details.dataset.key, details.open);
+    for (const details of content.querySelectorAll("details")) details.open = this.opened.get(details.dataset.key) ?? false;
+    const card = document.activeElement?.closest("[data-group]");
+    localizeTimes(content);
+    merge(this.content, content);
+    keepFocus(card);
   }
 
   /** Refreshes the panel if that is due. */
@@ -108,8 +136,7 @@ class Panel {
     if (!ok) return;
     const template = document.createElement("template");
     template.innerHTML = text;
-    localizeTimes(template.content);
-    merge(this.content, template.content);
+    this.update(template.content);
     this.updated = started;
   }
 
@@ -131,11 +158,16 @@ class Panel {
 
 const overview = new Panel("status");
 const groupPanels = ["plots", "availability", "timeline", "servers", "rollout"].map((name) => new Panel(name));
-const details = [...groupPanels, new Panel("backups"), new Panel("certificates")];
+const certificates = new Panel("certificates");
+const details = [...groupPanels, new Panel("backups"), certificates];
+/** The nodes that were reachable when the certificates were last asked for. */
+let reachable = "";
 
-/** Drops the previous group's data. */
+/** Drops the previous group's data, and names the new one. */
 function changeGroup() {
+  const name = groups.selectedOptions[0]?.text;
   for (const panel of groupPanels) {
+    show(`#${panel.name} .of`, name ? `: ${name}` : "");
     panel.content.replaceChildren();
     Object.assign(panel, { updated: 0, due: 0, error: "" });
   }
@@ -149,7 +181,8 @@ function listGroups() {
     options.append(new Option(card.getAttribute("data-name") ?? "", card.getAttribute("data-group") ?? ""));
   }
   merge(groups, options);
-  if (groups.value !== chosen && [...groups.options].some((option) => option.value === chosen)) groups.value = chosen;
+  const wanted = chosen || location.search.replace("?group=", ""); // the URL keeps the choice over a reload
+  if (groups.value !== wanted && [...groups.options].some((option) => option.value === wanted)) groups.value = wanted;
   if (groups.value !== chosen) changeGroup();
   find("#chooser", HTMLElement).hidden = groups.length < 2;
 }
@@ -167,6 +200,11 @@ function render() {
     return;
   }
   listGroups();
+  const now = find(".verdict", HTMLElement).dataset.reachable ?? "";
+  if (now !== reachable && !certificates.loading) {
+    reachable = now;
+    certificates.due = 0;
+  }
   for (const panel of details) void panel.poll();
 }
 
@@ -189,7 +227,10 @@ const reason = find("#reason", HTMLInputElement);
  */
 function confirmAction(button) {
   const { action, query, question = "", effect = "" } = button.dataset;
+  const card = button.closest("[data-group]");
+  dialog.onclose = () => keepFocus(card); // the button may be gone
   form.reset();
+  reason.setCustomValidity("");
   show("#question", question);
   show("#effect", effect);
   show("#result", "");
@@ -218,6 +259,13 @@ overview.content.addEventListener("click", ({ target }) => {
   if (target instanceof HTMLButtonElement) confirmAction(target);
 });
 cancelButton.addEventListener("click", () => dialog.close());
-groups.addEventListener("change", changeGroup);
+reason.addEventListener("input", () => {
+  const bytes = new TextEncoder().encode(reason.value).length;
+  reason.setCustomValidity(bytes > MAX_REASON_BYTES ? `The reason has ${bytes} bytes, and may have ${MAX_REASON_BYTES}.` : "");
+});
+groups.addEventListener("change", () => {
+  history.replaceState(null, "", `?group=${groups.value}${location.hash}`);
+  changeGroup();
+});
 setInterval(tick, 200);
 tick();

@@ -2,6 +2,7 @@
 from hastate.v1 import availability_pb2 as _availability_pb2
 from hastate.v1 import common_pb2 as _common_pb2
 from hastate.v1 import group_pb2 as _group_pb2
+from hastate.v1 import model_pb2 as _model_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
@@ -82,17 +83,19 @@ class Member(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., address: _Optional[str] = ..., role: _Optional[_Union[MemberRole, str]] = ..., promote_when_caught_up: _Optional[bool] = ..., leader: _Optional[bool] = ..., reachable: _Optional[bool] = ..., last_contact_ms: _Optional[int] = ..., applied_index: _Optional[int] = ..., version: _Optional[str] = ..., replaces: _Optional[str] = ...) -> None: ...
 
 class StatusRequest(_message.Message):
-    __slots__ = ("with_hash", "ask_others", "only_leader")
+    __slots__ = ("with_hash", "ask_others", "only_leader", "with_output")
     WITH_HASH_FIELD_NUMBER: _ClassVar[int]
     ASK_OTHERS_FIELD_NUMBER: _ClassVar[int]
     ONLY_LEADER_FIELD_NUMBER: _ClassVar[int]
+    WITH_OUTPUT_FIELD_NUMBER: _ClassVar[int]
     with_hash: bool
     ask_others: bool
     only_leader: bool
-    def __init__(self, with_hash: _Optional[bool] = ..., ask_others: _Optional[bool] = ..., only_leader: _Optional[bool] = ...) -> None: ...
+    with_output: bool
+    def __init__(self, with_hash: _Optional[bool] = ..., ask_others: _Optional[bool] = ..., only_leader: _Optional[bool] = ..., with_output: _Optional[bool] = ...) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("header", "raft_state", "leader_id", "leader_address", "last_log_index", "commit_index", "applied_index", "leader_contact_ms", "state_hash", "members", "groups", "instances", "primaries", "version", "uptime_ms", "profile", "problems", "hash_index", "leader_known", "drains", "quorum", "standbys", "feature_levels", "warnings", "replicas", "gates", "failing_primaries", "resume_support", "app_gates", "fleet", "uptimes", "problem_since_unix_ms", "problem_details", "client_certificates", "drained_hosts", "endpoints")
+    __slots__ = ("header", "raft_state", "leader_id", "leader_address", "last_log_index", "commit_index", "applied_index", "leader_contact_ms", "state_hash", "members", "groups", "instances", "primaries", "version", "uptime_ms", "profile", "problems", "hash_index", "leader_known", "drains", "quorum", "standbys", "feature_levels", "warnings", "replicas", "gates", "failing_primaries", "resume_support", "app_gates", "fleet", "uptimes", "problem_since_unix_ms", "problem_details", "client_certificates", "drained_hosts", "endpoints", "headline", "rollouts", "silent_app_gates")
     class FailingPrimariesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -143,6 +146,9 @@ class StatusResponse(_message.Message):
     CLIENT_CERTIFICATES_FIELD_NUMBER: _ClassVar[int]
     DRAINED_HOSTS_FIELD_NUMBER: _ClassVar[int]
     ENDPOINTS_FIELD_NUMBER: _ClassVar[int]
+    HEADLINE_FIELD_NUMBER: _ClassVar[int]
+    ROLLOUTS_FIELD_NUMBER: _ClassVar[int]
+    SILENT_APP_GATES_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.ReplyHeader
     raft_state: str
     leader_id: str
@@ -179,7 +185,32 @@ class StatusResponse(_message.Message):
     client_certificates: _containers.RepeatedCompositeFieldContainer[ClientCertificate]
     drained_hosts: _containers.RepeatedCompositeFieldContainer[DrainedHost]
     endpoints: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., raft_state: _Optional[str] = ..., leader_id: _Optional[str] = ..., leader_address: _Optional[str] = ..., last_log_index: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., leader_contact_ms: _Optional[int] = ..., state_hash: _Optional[str] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[_group_pb2.Group, _Mapping]]] = ..., instances: _Optional[_Iterable[_Union[_group_pb2.Instance, _Mapping]]] = ..., primaries: _Optional[_Iterable[_Union[_group_pb2.Primary, _Mapping]]] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., profile: _Optional[str] = ..., problems: _Optional[_Iterable[str]] = ..., hash_index: _Optional[int] = ..., leader_known: _Optional[bool] = ..., drains: _Optional[_Iterable[_Union[_group_pb2.Drain, _Mapping]]] = ..., quorum: _Optional[_Union[Quorum, _Mapping]] = ..., standbys: _Optional[_Iterable[_Union[Standbys, _Mapping]]] = ..., feature_levels: _Optional[_Union[FeatureLevels, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ..., replicas: _Optional[_Iterable[_Union[ReplicaLag, _Mapping]]] = ..., gates: _Optional[_Iterable[_Union[GateStatus, _Mapping]]] = ..., failing_primaries: _Optional[_Mapping[str, str]] = ..., resume_support: _Optional[_Iterable[_Union[ResumeSupport, _Mapping]]] = ..., app_gates: _Optional[_Iterable[_Union[AppGateStatus, _Mapping]]] = ..., fleet: _Optional[_Union[FleetRevision, _Mapping]] = ..., uptimes: _Optional[_Iterable[_Union[_group_pb2.ServerUptime, _Mapping]]] = ..., problem_since_unix_ms: _Optional[_Mapping[str, int]] = ..., problem_details: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ..., client_certificates: _Optional[_Iterable[_Union[ClientCertificate, _Mapping]]] = ..., drained_hosts: _Optional[_Iterable[_Union[DrainedHost, _Mapping]]] = ..., endpoints: _Optional[_Iterable[str]] = ...) -> None: ...
+    headline: Headline
+    rollouts: _containers.RepeatedCompositeFieldContainer[_model_pb2.Rollout]
+    silent_app_gates: _containers.RepeatedCompositeFieldContainer[AppGateStatus]
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., raft_state: _Optional[str] = ..., leader_id: _Optional[str] = ..., leader_address: _Optional[str] = ..., last_log_index: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., leader_contact_ms: _Optional[int] = ..., state_hash: _Optional[str] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[_group_pb2.Group, _Mapping]]] = ..., instances: _Optional[_Iterable[_Union[_group_pb2.Instance, _Mapping]]] = ..., primaries: _Optional[_Iterable[_Union[_group_pb2.Primary, _Mapping]]] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., profile: _Optional[str] = ..., problems: _Optional[_Iterable[str]] = ..., hash_index: _Optional[int] = ..., leader_known: _Optional[bool] = ..., drains: _Optional[_Iterable[_Union[_group_pb2.Drain, _Mapping]]] = ..., quorum: _Optional[_Union[Quorum, _Mapping]] = ..., standbys: _Optional[_Iterable[_Union[Standbys, _Mapping]]] = ..., feature_levels: _Optional[_Union[FeatureLevels, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ..., replicas: _Optional[_Iterable[_Union[ReplicaLag, _Mapping]]] = ..., gates: _Optional[_Iterable[_Union[GateStatus, _Mapping]]] = ..., failing_primaries: _Optional[_Mapping[str, str]] = ..., resume_support: _Optional[_Iterable[_Union[ResumeSupport, _Mapping]]] = ..., app_gates: _Optional[_Iterable[_Union[AppGateStatus, _Mapping]]] = ..., fleet: _Optional[_Union[FleetRevision, _Mapping]] = ..., uptimes: _Optional[_Iterable[_Union[_group_pb2.ServerUptime, _Mapping]]] = ..., problem_since_unix_ms: _Optional[_Mapping[str, int]] = ..., problem_details: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ..., client_certificates: _Optional[_Iterable[_Union[ClientCertificate, _Mapping]]] = ..., drained_hosts: _Optional[_Iterable[_Union[DrainedHost, _Mapping]]] = ..., endpoints: _Optional[_Iterable[str]] = ..., headline: _Optional[_Union[Headline, _Mapping]] = ..., rollouts: _Optional[_Iterable[_Union[_model_pb2.Rollout, _Mapping]]] = ..., silent_app_gates: _Optional[_Iterable[_Union[AppGateStatus, _Mapping]]] = ...) -> None: ...
+
+class Headline(_message.Message):
+    __slots__ = ("level", "text", "groups")
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    TEXT_FIELD_NUMBER: _ClassVar[int]
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    level: str
+    text: str
+    groups: _containers.RepeatedCompositeFieldContainer[GroupHeadline]
+    def __init__(self, level: _Optional[str] = ..., text: _Optional[str] = ..., groups: _Optional[_Iterable[_Union[GroupHeadline, _Mapping]]] = ...) -> None: ...
+
+class GroupHeadline(_message.Message):
+    __slots__ = ("group", "state", "level", "reason")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    state: str
+    level: str
+    reason: str
+    def __init__(self, group: _Optional[str] = ..., state: _Optional[str] = ..., level: _Optional[str] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class DrainedHost(_message.Message):
     __slots__ = ("host", "node_ids", "by", "since_unix_ms", "reason")
@@ -464,7 +495,7 @@ class GateStatus(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., url: _Optional[str] = ..., traffic: _Optional[_Union[GateTraffic, _Mapping]] = ...) -> None: ...
 
 class AppGateStatus(_message.Message):
-    __slots__ = ("id", "name", "version", "traffic", "address", "certificate_id", "certificate_expires_unix_ms", "reported_ago_ms")
+    __slots__ = ("id", "name", "version", "traffic", "address", "certificate_id", "certificate_expires_unix_ms", "reported_ago_ms", "running", "uptime_ms", "left")
     ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -473,6 +504,9 @@ class AppGateStatus(_message.Message):
     CERTIFICATE_ID_FIELD_NUMBER: _ClassVar[int]
     CERTIFICATE_EXPIRES_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
     REPORTED_AGO_MS_FIELD_NUMBER: _ClassVar[int]
+    RUNNING_FIELD_NUMBER: _ClassVar[int]
+    UPTIME_MS_FIELD_NUMBER: _ClassVar[int]
+    LEFT_FIELD_NUMBER: _ClassVar[int]
     id: str
     name: str
     version: str
@@ -481,7 +515,10 @@ class AppGateStatus(_message.Message):
     certificate_id: str
     certificate_expires_unix_ms: int
     reported_ago_ms: int
-    def __init__(self, id: _Optional[str] = ..., name: _Optional[str] = ..., version: _Optional[str] = ..., traffic: _Optional[_Union[GateTraffic, _Mapping]] = ..., address: _Optional[str] = ..., certificate_id: _Optional[str] = ..., certificate_expires_unix_ms: _Optional[int] = ..., reported_ago_ms: _Optional[int] = ...) -> None: ...
+    running: int
+    uptime_ms: int
+    left: bool
+    def __init__(self, id: _Optional[str] = ..., name: _Optional[str] = ..., version: _Optional[str] = ..., traffic: _Optional[_Union[GateTraffic, _Mapping]] = ..., address: _Optional[str] = ..., certificate_id: _Optional[str] = ..., certificate_expires_unix_ms: _Optional[int] = ..., reported_ago_ms: _Optional[int] = ..., running: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., left: _Optional[bool] = ...) -> None: ...
 
 class GateTraffic(_message.Message):
     __slots__ = ("requests", "first_token_ms", "groups", "by_group", "refused", "abandoned", "outcomes")
@@ -509,18 +546,20 @@ class GateTraffic(_message.Message):
     def __init__(self, requests: _Optional[_Union[_availability_pb2.RequestCounts, _Mapping]] = ..., first_token_ms: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[GroupLoad, _Mapping]]] = ..., by_group: _Optional[_Mapping[str, GroupTraffic]] = ..., refused: _Optional[int] = ..., abandoned: _Optional[int] = ..., outcomes: _Optional[_Iterable[_Union[OutcomeCount, _Mapping]]] = ...) -> None: ...
 
 class OutcomeCount(_message.Message):
-    __slots__ = ("group", "key", "outcome", "reason", "count")
+    __slots__ = ("group", "key", "outcome", "reason", "count", "latest_ago_seconds")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     OUTCOME_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
+    LATEST_AGO_SECONDS_FIELD_NUMBER: _ClassVar[int]
     group: str
     key: str
     outcome: str
     reason: str
     count: int
-    def __init__(self, group: _Optional[str] = ..., key: _Optional[str] = ..., outcome: _Optional[str] = ..., reason: _Optional[str] = ..., count: _Optional[int] = ...) -> None: ...
+    latest_ago_seconds: int
+    def __init__(self, group: _Optional[str] = ..., key: _Optional[str] = ..., outcome: _Optional[str] = ..., reason: _Optional[str] = ..., count: _Optional[int] = ..., latest_ago_seconds: _Optional[int] = ...) -> None: ...
 
 class GroupTraffic(_message.Message):
     __slots__ = ("requests", "first_token_ms", "refused", "abandoned")

@@ -224,20 +224,24 @@ class ServerUptime(_message.Message):
     def __init__(self, group: _Optional[str] = ..., node_id: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., restarts: _Optional[int] = ..., last_event: _Optional[_Union[ServerEvent, _Mapping]] = ..., worker_node_ids: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ServerEvent(_message.Message):
-    __slots__ = ("group", "node_id", "unix_ms", "kind", "reason", "returned_unix_ms")
+    __slots__ = ("group", "node_id", "unix_ms", "kind", "reason", "returned_unix_ms", "output", "output_withheld")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     UNIX_MS_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     RETURNED_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    OUTPUT_FIELD_NUMBER: _ClassVar[int]
+    OUTPUT_WITHHELD_FIELD_NUMBER: _ClassVar[int]
     group: str
     node_id: str
     unix_ms: int
     kind: str
     reason: str
     returned_unix_ms: int
-    def __init__(self, group: _Optional[str] = ..., node_id: _Optional[str] = ..., unix_ms: _Optional[int] = ..., kind: _Optional[str] = ..., reason: _Optional[str] = ..., returned_unix_ms: _Optional[int] = ...) -> None: ...
+    output: _containers.RepeatedScalarFieldContainer[str]
+    output_withheld: bool
+    def __init__(self, group: _Optional[str] = ..., node_id: _Optional[str] = ..., unix_ms: _Optional[int] = ..., kind: _Optional[str] = ..., reason: _Optional[str] = ..., returned_unix_ms: _Optional[int] = ..., output: _Optional[_Iterable[str]] = ..., output_withheld: _Optional[bool] = ...) -> None: ...
 
 class InstanceTags(_message.Message):
     __slots__ = ("no_failover", "priority", "zone")
@@ -567,16 +571,18 @@ class ResumeResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ...) -> None: ...
 
 class HistoryRequest(_message.Message):
-    __slots__ = ("group", "limit", "level", "ask_others")
+    __slots__ = ("group", "limit", "level", "ask_others", "with_output")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
     ASK_OTHERS_FIELD_NUMBER: _ClassVar[int]
+    WITH_OUTPUT_FIELD_NUMBER: _ClassVar[int]
     group: str
     limit: int
     level: _common_pb2.ReadLevel
     ask_others: bool
-    def __init__(self, group: _Optional[str] = ..., limit: _Optional[int] = ..., level: _Optional[_Union[_common_pb2.ReadLevel, str]] = ..., ask_others: _Optional[bool] = ...) -> None: ...
+    with_output: bool
+    def __init__(self, group: _Optional[str] = ..., limit: _Optional[int] = ..., level: _Optional[_Union[_common_pb2.ReadLevel, str]] = ..., ask_others: _Optional[bool] = ..., with_output: _Optional[bool] = ...) -> None: ...
 
 class HistoryResponse(_message.Message):
     __slots__ = ("header", "transitions", "cancelled", "outages", "other_outages", "spare_moves", "server_events")
