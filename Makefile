@@ -94,7 +94,7 @@ test-traffic: ## clients at the gates while primaries move, hosts die and a mode
 
 # The dashboard has no build step. Only its checks need Node.js, and its test needs chromium.
 DASHBOARD := internal/observe/dashboard
-.PHONY: lint-dashboard test-dashboard
+.PHONY: lint-dashboard test-dashboard test-dashboard-faults test-headline
 $(DASHBOARD)/node_modules/.package-lock.json: $(DASHBOARD)/package-lock.json
 	cd $(DASHBOARD) && npm ci --ignore-scripts --no-audit --no-fund
 
@@ -103,6 +103,14 @@ lint-dashboard: $(DASHBOARD)/node_modules/.package-lock.json ## eslint and tsc o
 
 test-dashboard: build $(DASHBOARD)/node_modules/.package-lock.json ## the dashboard in headless Chromium against a real cluster; CHROMIUM=/PATH/PROGRAM
 	BIN='$(abspath $(BIN))' node --test-reporter=spec $(DASHBOARD)/browser/dashboard.test.js
+
+# These fleets have fixed addresses, so they run in a network namespace.
+FLEET_IN_BROWSER = BIN='$(abspath $(BIN))' testcluster/scripted/isolated.sh node --test-reporter=spec
+test-dashboard-faults: build $(DASHBOARD)/node_modules/.package-lock.json ## what the page says during faults of a fleet; RUN=PATTERN, SCREENSHOTS=/DIRECTORY
+	$(FLEET_IN_BROWSER) --test-name-pattern='$(or $(RUN),.)' $(DASHBOARD)/browser/faults.test.js
+
+test-headline: build $(DASHBOARD)/node_modules/.package-lock.json ## the headline against what clients get, through 20 random faults under load; SEED, ROUNDS
+	SEED='$(SEED)' ROUNDS='$(ROUNDS)' $(FLEET_IN_BROWSER) $(DASHBOARD)/browser/headline.test.js
 
 .PHONY: test-python test-python-oldest proto-python
 KILLS ?= 2

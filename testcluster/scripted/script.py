@@ -8,6 +8,8 @@ A message that ends with "#dictate CALLS" makes the tool calls in that JSON list
 
 A prompt with "hold TAG at WORD" pauses its request after WORD for as long as the file $SCRIPT_DIR/hold exists.
 The engine then appends "TAG PID" to $SCRIPT_DIR/held.
+
+A prompt with "#crash" raises an exception in the engine, as a fault of the GPU does.
 """
 
 import json
@@ -100,6 +102,8 @@ class Script:
         self.output = ""
         self.end: int = tokenizer.token_to_id(END)
         prompt = tokenizer.decode(list(prompt_ids), skip_special_tokens=False)
+        if "#crash" in prompt:
+            raise RuntimeError("CUDA error: an illegal memory access was encountered")
         self.queue, self.answer = ([*tokenizer.encode(text).ids, self.end] for text in plan(prompt))
         self.hold = re.search(r"hold (\w+) at (\S+)", prompt)
         self.at_cut = False

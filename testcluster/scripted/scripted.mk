@@ -58,6 +58,14 @@ test-identity: ## equal and fine-tuned weights on two hosts, with real llama.cpp
 		vllm=$$($(call server_env,vllm,$(VLLM_ENV))) && \
 		$(ISOLATED_TEST) -run '^TestIdentity$$/$(RUN)' -args -vllm-env "$$vllm" -ollama "$$ollama" -llama-server "$$llama" -weights "$$weights"
 
+.PHONY: test-crashes
+test-crashes: $(DASHBOARD)/node_modules/.package-lock.json ## real vLLM, SGLang, llama.cpp and Ollama crash, and the dashboard shows the cause; RUN=vllm, SCREENSHOTS=/DIRECTORY
+	@llama='$(LLAMA_SERVER)' && llama=$${llama:-$$(scripts/model-server.sh llama-server)} && \
+		ollama='$(OLLAMA)' && ollama=$${ollama:-$$(scripts/model-server.sh ollama)} && \
+		vllm=$$($(call server_env,vllm,$(VLLM_ENV))) && sglang=$$($(call server_env,sglang,$(SGLANG_ENV))) && \
+		$(ISOLATED_TEST) -run '^TestCrashOnThePage$$/$(RUN)' -args -nodejs "$$(command -v node)" \
+			-vllm-env "$$vllm" -sglang-env "$$sglang" -ollama "$$ollama" -llama-server "$$llama"
+
 .PHONY: test-health
 OVERLOAD ?= 10m
 FASTAPI_PACKAGES := fastapi==0.170.1 uvicorn==0.58.0

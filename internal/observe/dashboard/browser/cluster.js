@@ -10,7 +10,7 @@ import { createInterface } from "node:readline";
 import { promisify } from "node:util";
 import { chromium } from "playwright-core";
 
-const bin = process.env.BIN ?? resolve(import.meta.dirname, "../../../../bin");
+export const bin = process.env.BIN ?? resolve(import.meta.dirname, "../../../../bin");
 
 export function launchChromium() {
   const paths = ["chromium", "chromium-browser", "google-chrome"].flatMap((name) => process.env.PATH.split(delimiter).map((dir) => join(dir, name)));
