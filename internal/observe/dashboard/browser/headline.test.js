@@ -58,7 +58,7 @@ test("the headline agrees with the clients", async (t) => {
   const readPage = () =>
     page.locator(".verdict").evaluate((verdict) => ({
       from: "page",
-      text: verdict.querySelector("h1").textContent,
+      text: document.querySelector("#status > .stale").textContent || verdict.querySelector("h1").textContent,
       isRed: verdict.classList.contains("bad"),
     }));
   const readStatus = async () => {
@@ -79,7 +79,7 @@ test("the headline agrees with the clients", async (t) => {
       if (saw === "changing") continue;
       compared++;
       for (const { from, text, isRed } of readings) {
-        if (isRed !== (saw === "failing") || text === "Status unknown") disagreements.push(`${phase}: clients ${saw}, ${from}: ${text}`);
+        if (isRed !== (saw === "failing") || text.startsWith("Stale")) disagreements.push(`${phase}: clients ${saw}, ${from}: ${text}`);
       }
       last = `clients ${saw}: ${readings[0].text}`;
     }
