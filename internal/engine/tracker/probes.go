@@ -164,9 +164,12 @@ func (t *Tracker) checkBlocked() {
 	lastWell := t.probes.respondedAt + recentIntervals*t.cfg.Interval
 	cameBefore := func(age time.Duration) bool { return age > 0 && t.now-age <= lastWell }
 
+	// A job that waits for another service uses no CPU either, and would be lost with the role.
+	isLongFrozen := t.isFrozen() && t.silence() >= minWaitLimit
+
 	switch {
-	case t.isFrozen() && !cameBefore(t.work.Unanswered) && t.canBeReplaced():
-		t.probes.blocked = false // no client waits for what it began, and no job runs without the CPU
+	case isLongFrozen && !cameBefore(t.work.Unanswered) && t.canBeReplaced():
+		t.probes.blocked = false // no client waits for what it began
 	case t.probes.blocked:
 		t.probes.blocked = !t.mayLoseItsRole()
 	case cameBefore(t.work.Unanswered) || t.mayRunJob():

@@ -49,9 +49,9 @@ func TestProbes_Silence(t *testing.T) {
 		w.seen.Jobs++
 		w.run(interval, nil)
 		w.fallsSilent()
-		w.stays(ok, 10*second, nil)
 		w.seen.CPU = evidence.CPUIdle
-		w.becomes(isDown, 0, second, w.waits)
+		w.stays(ok, minWaitLimit-2*second, nil)
+		w.becomes(isDown, second, 3*second, w.waits)
 	})
 	t.Run("that began before a request", func(t *testing.T) {
 		w := opaque(t)
