@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/engine/prefill"
@@ -21,6 +22,10 @@ import (
 	"github.com/hastate/hastate/internal/gate/stream"
 	"github.com/hastate/hastate/internal/gate/upstream"
 )
+
+// maxMoveWait is how long keep-alives cover the silence of a stream's next server, which must read the
+// prompt again. It may hang too.
+const maxMoveWait = 30 * time.Second
 
 // The reasons why a request would not survive the loss of its server, besides those of its stream.
 var (
@@ -264,6 +269,10 @@ func (r *resumable) keepAlive() string {
 	// A second attempt continues from what the client had when that began.
 	r.call.mu.Lock()
 	racing := r.call.racing()
+	latest := r.call
+	if racing {
+		latest = r.call.second.call
+	}
 	r.call.mu.Unlock()
 
 	gateIsSilent := r.withheld || r.moving
@@ -274,7 +283,17 @@ func (r *resumable) keepAlive() string {
 			return events
 		}
 	}
+	if latest.hasWaited(maxMoveWait) {
+		return ""
+	}
 	return r.splicer.KeepAlive()
+}
+
+// hasWaited reports whether the call's server has been silent for so long.
+func (c *call) hasWaited(limit time.Duration) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.attempt != nil && c.attempt.Active() && c.attempt.Waited(time.Now(), limit)
 }
 
 func (r *resumable) setActive(active bool) {

@@ -90,6 +90,7 @@ func TestKeepAlive_NoneForASilentServer(t *testing.T) {
 	})
 }
 
+// They end after 30 s, because that server may hang too.
 func TestKeepAlive_WhileTheNextServerReadsThePrompt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
@@ -105,11 +106,13 @@ func TestKeepAlive_WhileTheNextServerReadsThePrompt(t *testing.T) {
 		next := w.Add("n2", sends(""), gatetest.WithResume(resume.Auto))
 		w.Serve(old, 7)
 
-		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 		defer cancel()
 		req, _ := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+next.Address+gatetest.ChatPath,
 			strings.NewReader(`{"messages":[],"temperature":0}`))
-		res, err := gatetest.Browser(t).Do(req)
+		client := gatetest.Browser(t)
+		client.Timeout = 0
+		res, err := client.Do(req)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -119,8 +122,8 @@ func TestKeepAlive_WhileTheNextServerReadsThePrompt(t *testing.T) {
 		}
 		w.Serve(next, 9)
 		got, _ := io.ReadAll(res.Body)
-		if count := strings.Count(string(got), "data: "); count < 5 {
-			t.Errorf("the client got %d keep-alives in 20 s: %s", count, got)
+		if count := strings.Count(string(got), "data: "); count < 9 || count > 11 {
+			t.Errorf("the client got %d keep-alives in two minutes: %s", count, got)
 		}
 	})
 }
