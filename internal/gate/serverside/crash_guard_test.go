@@ -262,6 +262,25 @@ func TestCrashGuard_ARequestThatFindsAServerDeadIsNotBlamed(t *testing.T) {
 	})
 }
 
+func TestCrashGuard_AServerThatRestartsAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var failed atomic.Bool
+		p := newCrashingPool(t, func(c *proxy.Config) {
+			c.Instances[0].Status = func() serverside.InstanceStatus {
+				return serverside.InstanceStatus{Failed: failed.Load()}
+			}
+		})
+		entry := p.witness(t, "w1")
+		failed.Store(true)
+		for _, n := range p.nodes {
+			n.Server().RenewCrashGrace()
+			n.Server().Work() // as its health checks do
+		}
+		failed.Store(false)
+		p.send(t, entry, gatetest.Poison, http.StatusBadRequest, "request_crashes_server", 2)
+	})
+}
+
 func TestCrashGuard_AClientThatLeavesCrashesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		arrived := make(chan struct{})

@@ -39,6 +39,8 @@ type crashes struct {
 	unfinished uint64
 	// graceUntil is the end of the latest crashGrace.
 	graceUntil time.Time
+	// wasDown is set if the health checks have found the server down since it last got a request.
+	wasDown bool
 	// inTurn is the suspect that has started last, until it has ended its turn. It may be nil.
 	inTurn *Visit
 	// startedAt is the earliest time at which that one can have left the server's queue.
@@ -98,11 +100,12 @@ func (c *crashes) addWaiting(change int) {
 	c.waiting += change
 }
 
-// noteQueue records what a status says about the server's own queue. The suspect may be in it.
-func (c *crashes) noteQueue(status InstanceStatus) {
+// noteStatus records whether the server is down, and has a queue. The suspect may be in that.
+func (c *crashes) noteStatus(status InstanceStatus) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
+	c.wasDown = c.wasDown || status.Failed
 	c.showsQueue = status.Steps > 0 && !status.Coarse
 	if status.Queued > 0 && c.whoseTurn(now) != nil {
 		c.startedAt = now
@@ -126,7 +129,7 @@ func (c *crashes) whoseTurn(now time.Time) *Visit {
 func (v *Visit) tryStart() bool {
 	state := &v.server.crashes
 	if v.isSuspect() {
-		state.noteQueue(v.server.status())
+		state.noteStatus(v.server.status())
 	}
 
 	state.mu.Lock()
@@ -145,6 +148,10 @@ func (v *Visit) tryStart() bool {
 		return false
 	}
 
+	if state.wasDown { // this is the next process, however quickly it has started
+		state.wasDown = false
+		state.graceUntil = time.Time{}
+	}
 	v.crash.moved = v.request.Moved()
 	state.load.enter(now, v.crash.moved)
 	v.crash.startedAt = now

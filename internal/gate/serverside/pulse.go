@@ -48,7 +48,7 @@ func (s *Server) Work() evidence.Work {
 	}
 
 	status := s.status()
-	s.crashes.noteQueue(status)
+	s.crashes.noteStatus(status)
 	s.badAnswers.follow(status, s.leaseEpoch())
 	s.badAnswers.addTo(&work, now)
 	work.BadModel = s.loadedAs(work.BadModel)
