@@ -40,7 +40,7 @@ func (p *Pool) Problems() []problem.Problem {
 				code, advice = problem.ServerErrors, "check its log"
 			}
 			problems = append(problems, problem.New(code, subject,
-				"the model server of group %s on %s %s, and gets less traffic",
+				"the model server of group %s on %s %s, and gets fewer balanced requests",
 				p.group, server.Node, server.Degraded).Fix("%s", advice))
 		}
 		isLast := i == len(servers)-1 // it has no server to spill over to
