@@ -107,8 +107,11 @@ func run(t *testing.T, port, healthPath string, spec proc.Spec) post {
 	}
 	var turn sync.Mutex
 	return func(path, body string) response {
-		turn.Lock()
-		defer turn.Unlock()
+		// The gate gives up counting tokens after a while, so that must not wait for a generation.
+		if path != "/tokenize" {
+			turn.Lock()
+			defer turn.Unlock()
+		}
 		res, err := send(http.MethodPost, url+path, body)
 		if err != nil {
 			t.Errorf("POST %s: %v\n%s", path, err, server.Tail())
@@ -272,11 +275,19 @@ func remembered(t *testing.T, name string, start func() server) server {
 	var mu sync.Mutex
 	remembering := func(prefix string, ask post) post {
 		return func(path, body string) response {
+			key := prefix + path + " " + body
+			mu.Lock()
+			res, known := responses[key]
+			mu.Unlock()
+			if known {
+				return res
+			}
+
+			res = ask(path, body)
 			mu.Lock()
 			defer mu.Unlock()
-			key := prefix + path + " " + body
-			if _, known := responses[key]; !known {
-				responses[key] = ask(path, body)
+			if _, known := responses[key]; !known { // an equal request may have been faster
+				responses[key] = res
 			}
 			return responses[key]
 		}
