@@ -165,3 +165,11 @@ func TestSharedMemory_ARecordThatOthersCanWriteIsIgnored(t *testing.T) {
 	run(t, "exec sleep 1000", func(c *Config) { c.Mark = mark }).phase(Running, 1)
 	expectFile(t, file, true)
 }
+
+// After an upgrade, the node reads what a keeper of the last release has recorded.
+func TestFixture_SharedMemoryRecord(t *testing.T) {
+	got, _ := filepath.Rel(shmDir, shmRecordOf("n1 /data").entry(7))
+	if want := "hastate-segments-2b8adbb6921176e3/7"; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}

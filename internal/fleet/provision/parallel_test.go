@@ -82,7 +82,9 @@ func TestParallel_AnUpgradeRestartsNoServer(t *testing.T) {
 func TestWeightsDaemon_IsRefusedWhereItCannotWork(t *testing.T) {
 	const daemon = ", env: {HASTATE_WEIGHTS_DAEMON: /opt/vllm preload --model m --port 1 -tp 2}"
 	for keys, want := range map[string]string{
-		vllmProgram + daemon:   "--port 7302",
+		vllmProgram + daemon: "--port 7302",
+		"preset: vllm, command: vllm serve /v2, env: {HASTATE_WEIGHTS_DAEMON: vllm preload --model /v1}":  "loads /v1",
+		"preset: vllm, command: vllm serve /v1, env: {HASTATE_WEIGHTS_DAEMON: vllm preload --model /v1/}": "--port 7302",
 		vllmContainer + daemon: "a container cannot reach",
 		vllmProgram + daemon + ", hosts: 10.0.0.2, gpus: [0], spares: {10.0.0.1: [1]}":              "idle spare",
 		"preset: vllm, version: m:1, command: '/opt/vllm serve /{version} --load-format ipc_cache'": "old version's weights",

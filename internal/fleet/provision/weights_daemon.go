@@ -2,7 +2,12 @@
 
 package provision
 
-import "strings"
+import (
+	"slices"
+	"strings"
+
+	"github.com/hastate/hastate/internal/engine/weights"
+)
 
 // WeightsDaemonVariable has the command that hanode-weights@.service runs beside a server.
 const WeightsDaemonVariable = "HASTATE_WEIGHTS_DAEMON"
@@ -28,6 +33,13 @@ func (s *server) checkWeightsDaemon() error {
 		)
 	case strings.Contains(daemon, "\\\n"):
 		return s.commandAt.errorf("no shell runs %s: remove the \\ at the end of its lines", WeightsDaemonVariable)
+	}
+
+	for _, path := range weights.Paths(strings.Fields(daemon)) {
+		if !slices.Contains(weights.Paths(s.Command), path) {
+			return s.commandAt.errorf("%s loads %s, which the server could take for its own model: give both the same path",
+				WeightsDaemonVariable, path)
+		}
 	}
 	return nil
 }
