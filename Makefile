@@ -29,7 +29,7 @@ test: ## the tests to run before each commit, uncached; HASTATE_TEST_AMOUNT=ci r
 	go test -count=1 ./...
 
 .PHONY: test-release
-PARTS ?= quick processes race servers weights applications deployment packages kubernetes chaos mutants1 mutants2 fuzz
+PARTS ?= quick processes race servers health weights applications deployment packages kubernetes chaos mutants1 mutants2 fuzz
 test-release: ## as root: all that a release needs, in parts that each install what they need; PARTS="race servers"
 	@for part in $(PARTS); do echo "== $$part" && .ci/run $$part || exit; done
 
