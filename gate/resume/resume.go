@@ -14,9 +14,9 @@ import (
 type Mode string
 
 const (
-	// Off sets no mode. A route then has the gate's mode. A gate has Auto for the groups of
-	// inference presets and for balanced routes, and Never for all others. To turn resumption
-	// off, use Never.
+	// Off sets no mode. A route then has the gate's mode. For the groups of inference presets and
+	// for balanced routes, that is Auto in an embedded gate and Always in hanode. For all others it
+	// is Never. To turn resumption off, use Never.
 	Off Mode = ""
 	// Never lets the request fail.
 	Never Mode = "off"
