@@ -83,10 +83,14 @@ func (o *Options) complete() error {
 	if o.Dir == "" {
 		return errors.New("load: name the folder of the run")
 	}
-	o.Workers, o.Think = cmp.Or(o.Workers, 3), cmp.Or(o.Think, 15*time.Millisecond)
-	o.KVKeys, o.StreamKeys = cmp.Or(o.KVKeys, 6), cmp.Or(o.StreamKeys, 3)
-	o.Appenders, o.AppendEvery = cmp.Or(o.Appenders, len(o.Groups)), cmp.Or(o.AppendEvery, 100*time.Millisecond)
-	o.CallEvery, o.CallTimeout = cmp.Or(o.CallEvery, 20*time.Millisecond), cmp.Or(o.CallTimeout, 500*time.Millisecond)
+	o.Workers = cmp.Or(o.Workers, 3)
+	o.Think = cmp.Or(o.Think, 15*time.Millisecond)
+	o.KVKeys = cmp.Or(o.KVKeys, 6)
+	o.StreamKeys = cmp.Or(o.StreamKeys, 3)
+	o.Appenders = cmp.Or(o.Appenders, len(o.Groups))
+	o.AppendEvery = cmp.Or(o.AppendEvery, 100*time.Millisecond)
+	o.CallEvery = cmp.Or(o.CallEvery, 20*time.Millisecond)
+	o.CallTimeout = cmp.Or(o.CallTimeout, 500*time.Millisecond)
 	o.OpTimeout = cmp.Or(o.OpTimeout, 3*time.Second)
 	if o.Clock == nil {
 		o.Clock = clock.Boot{}
