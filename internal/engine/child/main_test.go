@@ -30,6 +30,9 @@ const testShmVariable = "TEST_SHM"
 
 func TestMain(m *testing.M) {
 	shmDir = os.Getenv(testShmVariable)
+	if len(os.Args) > 1 && os.Args[1] == mapperArgument {
+		runMapper(os.Args[2:])
+	}
 	if code, kept := Keep(os.Args); kept {
 		if code != 0 {
 			panic("nothing was started")

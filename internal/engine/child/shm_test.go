@@ -7,8 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
+	"os/signal"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -16,18 +17,44 @@ import (
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
+// mapperArgument makes the test program a server that uses shared memory.
+const mapperArgument = "map-shared-memory"
+
+// mapper is the command for runMapper.
+var mapper = os.Args[0] + " " + mapperArgument
+
+// runMapper maps the files with the given descriptors, and closes those. SIGUSR1 makes it unmap them.
+func runMapper(descriptors []string) {
+	unmap := make(chan os.Signal, 1)
+	signal.Notify(unmap, syscall.SIGUSR1)
+	var regions [][]byte
+	for _, text := range descriptors {
+		descriptor, _ := strconv.Atoi(text)
+		region, err := syscall.Mmap(descriptor, 0, 4096, syscall.PROT_READ|syscall.PROT_WRITE, syscall.MAP_SHARED)
+		if err := errors.Join(err, syscall.Close(descriptor)); err != nil {
+			panic(err)
+		}
+		regions = append(regions, region)
+	}
+	for range unmap {
+		for _, region := range regions {
+			_ = syscall.Munmap(region)
+		}
+	}
+}
+
 // segmentOf returns the path of a test's file in shmDir.
 func segmentOf(t *testing.T, name string) string {
 	t.Helper()
 	return filepath.Join(shmDir, strings.ReplaceAll(t.Name(), "/", "-")+"-"+name)
 }
 
-// awaitRecord waits until the file is recorded as the server's.
-func (s *server) awaitRecord(path string) {
+// awaitRecord waits until the file is recorded as the server's, or until it is not.
+func (s *server) awaitRecord(path string, want bool) {
 	s.t.Helper()
 	wait.Until(s.t, patience, func() error {
-		if stat, ok := statOwnFile(path); !ok || !shmRecordOf(s.dir).has(stat.Ino) {
-			return fmt.Errorf("%s is not recorded", path)
+		if stat, ok := statOwnFile(path); !ok || shmRecordOf(s.dir).has(stat.Ino) != want {
+			return fmt.Errorf("%s exists: %v; want it in the record: %v", path, ok, want)
 		}
 		return nil
 	})
@@ -62,11 +89,11 @@ func TestSharedMemory_IsRemovedBeforeTheNextStart(t *testing.T) {
 			t.Parallel()
 			own, ofWorker := segmentOf(t, "own"), segmentOf(t, "worker")
 			s := run(t, fmt.Sprintf(`ulimit -c 0; if [ -e %[1]s ] || [ -e %[2]s ]; then touch $DIR/blocked; fi
-exec 7<>%[1]s; setsid sleep 1000 8<>%[2]s &
-echo $PPID >$DIR/keeper; echo $$ >$DIR/pid; exec sleep 1000`, own, ofWorker), nil)
+setsid %[3]s 8 8<>%[2]s &
+echo $PPID >$DIR/keeper; echo $$ >$DIR/pid; exec %[3]s 7 7<>%[1]s`, own, ofWorker, mapper), nil)
 			first := pid(t, s.dir, "pid")
-			s.awaitRecord(own)
-			s.awaitRecord(ofWorker)
+			s.awaitRecord(own, true)
+			s.awaitRecord(ofWorker, true)
 			crash(s, first)
 			pidAfter(t, s.dir, "pid", first)
 			expectFile(t, filepath.Join(s.dir, "blocked"), false)
@@ -88,23 +115,47 @@ func TestSharedMemory_IsRemovedByTheNextNode(t *testing.T) {
 	expectFile(t, string(shmRecordOf(mark)), false)
 }
 
-func TestSharedMemory_AMappingCountsUnderAnyName(t *testing.T) {
+func TestSharedMemory_ALateMappingCountsUnderAnyName(t *testing.T) {
 	t.Parallel()
-	if _, err := exec.LookPath("python3"); err != nil {
-		t.Skip("it needs python3")
+	first, renamed, sign := segmentOf(t, "first"), segmentOf(t, "renamed"), segmentOf(t, "sign")
+	s := run(t, fmt.Sprintf(`exec 7<>%[1]s; mv %[1]s %[2]s; %[4]s 8 7<&- 8<>%[3]s &
+until [ -e $DIR/go ]; do sleep 0.01; done; exec %[4]s 7`, first, renamed, sign, mapper), nil)
+	s.awaitRecord(sign, true) // so the keeper has seen the other one without a mapping
+	if err := os.WriteFile(filepath.Join(s.dir, "go"), nil, 0o600); err != nil {
+		t.Fatal(err)
 	}
-	first, renamed := segmentOf(t, "first"), segmentOf(t, "renamed")
-	s := run(t, `exec python3 -c "
-import ctypes, mmap, os, time
-fd = os.open('`+first+`', os.O_CREAT | os.O_RDWR)
-os.ftruncate(fd, 4096)
-ctypes.CDLL(None).mmap(None, ctypes.c_size_t(4096), 3, mmap.MAP_SHARED, fd, ctypes.c_long(0))
-os.close(fd)
-os.rename('`+first+`', '`+renamed+`')
-time.sleep(1000)"`, nil)
-	s.awaitRecord(renamed)
+	wait.Until(t, 2*shmLastRescan, func() error {
+		stat, _ := statOwnFile(renamed)
+		_, err := os.Stat(shmRecordOf(s.dir).entry(stat.Ino))
+		return err
+	})
 	s.stop()
 	expectFile(t, renamed, false)
+}
+
+func TestSharedMemory_AFinishedFileStays(t *testing.T) {
+	t.Parallel()
+	index := segmentOf(t, "index")
+	s := run(t, "echo $$ >$DIR/pid; exec "+mapper+" 7 7<>"+index, nil)
+	s.awaitRecord(index, true)
+	signalTo(t, pid(t, s.dir, "pid"), syscall.SIGUSR1)
+	s.awaitRecord(index, false)
+	s.stop()
+	expectFile(t, index, true)
+}
+
+func TestSharedMemory_StaysAfterAnOrderlyStop(t *testing.T) {
+	t.Parallel()
+	// The keeper kills what a script has left behind, so that is no orderly stop.
+	for script, stays := range map[string]bool{"exec %s": true, "setsid %s & wait": false} {
+		cache := segmentOf(t, fmt.Sprint(stays))
+		s := run(t, fmt.Sprintf(script, mapper+" 7 7<>"+cache), nil)
+		s.awaitRecord(cache, true)
+		if err := s.end(); err != nil {
+			t.Fatal(err)
+		}
+		expectFile(t, cache, stays)
+	}
 }
 
 func TestSharedMemory_OthersFilesStay(t *testing.T) {
@@ -122,9 +173,9 @@ func TestSharedMemory_OthersFilesStay(t *testing.T) {
 	_ = open("linked").Close()
 	s := run(t, `P=`+path("")+`; echo $PPID >$DIR/keeper
 until [ -e $DIR/go ]; do sleep 0.01; done
-sleep 1000 3<>${P}linked &
-exec 3<>${P}older 4<>${P}closed 5<>${P}handed 6<>${P}shared 7>${P}written 8<>${P}replaced 9<>${P}own
-echo $$ >$DIR/pid; exec sleep 1000`, nil)
+`+mapper+` 3 3<>${P}linked &
+exec 3<>${P}older 4<>${P}closed 5<>${P}handed 6<>${P}shared 7<>${P}unmapped 8<>${P}replaced 9<>${P}own
+echo $$ >$DIR/pid; exec `+mapper+" 3 4 5 6 8 9", nil)
 
 	// The keeper looks only when the server has opened them all.
 	keeper := pid(t, s.dir, "keeper")
@@ -139,7 +190,7 @@ echo $$ >$DIR/pid; exec sleep 1000`, nil)
 	pid(t, s.dir, "pid")
 	signalTo(t, keeper, syscall.SIGCONT)
 	for _, name := range []string{"shared", "replaced", "own"} {
-		s.awaitRecord(path(name))
+		s.awaitRecord(path(name), true)
 	}
 
 	_ = handed.Close()
@@ -147,7 +198,7 @@ echo $$ >$DIR/pid; exec sleep 1000`, nil)
 	_ = os.Remove(path("replaced"))
 	_ = open("replaced").Close()
 	s.stop()
-	for _, name := range []string{"older", "linked", "unrelated", "closed", "handed", "shared", "written", "replaced"} {
+	for _, name := range []string{"older", "linked", "unrelated", "closed", "handed", "shared", "unmapped", "replaced"} {
 		expectFile(t, path(name), true)
 	}
 	expectFile(t, path("own"), false)

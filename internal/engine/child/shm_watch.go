@@ -27,9 +27,15 @@ const (
 	shmScanInterval = time.Second
 	// shmScanPatience is how long a keeper's exit waits for a scan in progress.
 	shmScanPatience = time.Second
+	// No event tells that a file is mapped. So one that the server has only opened is looked at again
+	// after shmFirstRescan, and then at intervals that double up to shmLastRescan.
+	shmFirstRescan = 5 * time.Millisecond
+	shmLastRescan  = time.Minute
 )
 
-// shmWatcher records the files in shmDir that a keeper's server creates and uses as shared memory.
+// shmWatcher records the files in shmDir that a keeper's server has created, for as long as it has
+// them mapped for writing. Any other file, such as a database or a copy of the weights, may be meant
+// to last.
 //
 // Linux does not tell who has created a file. But its creator has it open from the start, so if
 // nobody has closed it yet, and only the server's processes have it, one of them has created it.
@@ -58,10 +64,19 @@ type shmFile struct {
 	closed bool
 	// created is set once it is certain that the server has created it.
 	created bool
-	// recorded is set once the server has also used it as shared memory.
-	recorded bool
+	// isOpen is set if the server had it open at the latest scan, but not mapped for writing.
+	isOpen bool
+	// mappedBy has the processes that were last seen with it mapped for writing. It is in the record
+	// unless this is empty.
+	mappedBy []int
 	// forgotten is set once it is no longer watched.
 	forgotten bool
+}
+
+// shmUse is how some processes use a file that they have open or mapped.
+type shmUse struct {
+	// mappedBy has those that have it mapped as shared and writable.
+	mappedBy []int
 }
 
 // watchSharedMemory must precede the server's start. It returns nil on a host without shmDir.
@@ -93,12 +108,23 @@ func (w *shmWatcher) run(server int) error {
 	// Another program may open and close a file all the time.
 	reads := rate.NewLimiter(rate.Every(10*time.Millisecond), 10*shmScanBurst)
 	scans := rate.NewLimiter(rate.Every(shmScanInterval), shmScanBurst)
+	rescanDelay := shmFirstRescan
 	for {
-		for len(w.dueFiles()) == 0 {
-			_ = reads.Wait(context.Background())                                  // it has no deadline
-			readable := []unix.PollFd{{Fd: int32(w.events), Events: unix.POLLIN}} //nolint:gosec // a descriptor
-			_, _ = unix.Poll(readable, -1)                                        // a signal may interrupt it
-			w.readEvents()
+		rescanAt := time.Now().Add(rescanDelay)
+		for len(w.dueFiles()) == 0 && time.Now().Before(rescanAt) {
+			_ = reads.Wait(context.Background()) // it has no deadline
+			w.awaitEvents(time.Until(rescanAt))
+		}
+
+		rescanDelay = min(2*rescanDelay, shmLastRescan)
+		if len(w.dueFiles()) > 0 {
+			rescanDelay = shmFirstRescan
+		}
+		for _, file := range w.files {
+			file.due = file.due || file.created && file.isOpen
+		}
+		if len(w.dueFiles()) == 0 {
+			continue
 		}
 		_ = scans.Wait(context.Background())
 
@@ -111,12 +137,23 @@ func (w *shmWatcher) run(server int) error {
 	}
 }
 
-// finish waits for a scan in progress, which may have seen the server just before it crashed.
-func (w *shmWatcher) finish() {
+// finish waits for a scan in progress, which may have seen the server just before it crashed. What a
+// server leaves in an orderly stop is meant to last.
+func (w *shmWatcher) finish(stoppedInOrder bool) {
 	select {
 	case w.scanning <- struct{}{}:
 	case <-time.After(shmScanPatience): // a process that is stuck in a driver blocks its maps
 	}
+	if stoppedInOrder {
+		_ = os.RemoveAll(string(w.record))
+	}
+}
+
+// awaitEvents waits for events for a limited time, and applies them.
+func (w *shmWatcher) awaitEvents(limit time.Duration) {
+	readable := []unix.PollFd{{Fd: int32(w.events), Events: unix.POLLIN}} //nolint:gosec // a descriptor
+	_, _ = unix.Poll(readable, int(max(limit.Milliseconds(), 1)))         // a signal may interrupt it
+	w.readEvents()
 }
 
 // readEvents applies the events that have happened so far.
@@ -165,8 +202,9 @@ func (w *shmWatcher) apply(event unix.InotifyEvent, name string, moved map[uint3
 		w.forget(name)
 	case event.Mask&unix.IN_CLOSE != 0:
 		file.closed = true
+		file.due = true
 	case event.Mask&unix.IN_OPEN != 0:
-		file.due = !file.recorded
+		file.due = true
 	}
 }
 
@@ -176,11 +214,17 @@ func (w *shmWatcher) forget(name string) {
 	if file == nil {
 		return
 	}
-	if file.recorded {
-		_ = os.Remove(w.record.entry(file.inode)) // without its file, an entry has no effect
-	}
+	w.release(file)
 	file.forgotten = true
 	delete(w.files, name)
+}
+
+// release takes a file out of the record.
+func (w *shmWatcher) release(file *shmFile) {
+	if len(file.mappedBy) > 0 {
+		_ = os.Remove(w.record.entry(file.inode))
+		file.mappedBy = nil
+	}
 }
 
 // dueFiles returns the files that need a scan, and forgets those that no scan could claim.
@@ -209,19 +253,23 @@ func (w *shmWatcher) scan(server int) error {
 	for _, file := range due {
 		file.due = false
 	}
-	if err := w.claim(due, []int{server}); err != nil {
-		return err
+	unmapped, err := w.claim(due, []int{server})
+	if err == nil && len(unmapped) > 0 {
+		unmapped, err = w.claim(unmapped, descendants())
 	}
-	due = slices.DeleteFunc(due, func(file *shmFile) bool { return file.recorded })
-	if len(due) == 0 {
-		return nil
+
+	// A process that lives on without a file has finished it. One that has died has left it behind.
+	for _, file := range unmapped {
+		if slices.ContainsFunc(file.mappedBy, hasMemory) {
+			w.release(file)
+		}
 	}
-	return w.claim(due, descendants())
+	return err
 }
 
-// claim records those of the files that the given processes of the server have created, and use as
-// shared memory. A file that is only written, such as a copy of the weights, is meant to last.
-func (w *shmWatcher) claim(files []*shmFile, processes []int) error {
+// claim records those of the files that the given processes of the server have created and mapped,
+// and returns the others.
+func (w *shmWatcher) claim(files []*shmFile, processes []int) (unmapped []*shmFile, err error) {
 	used := w.usedBy(processes)
 	w.readEvents()
 	var candidates []*shmFile
@@ -232,18 +280,23 @@ func (w *shmWatcher) claim(files []*shmFile, processes []int) error {
 		}
 	}
 	if err := w.confirmCreator(candidates, processes); err != nil {
-		return err
+		return nil, err
 	}
 
 	for _, file := range files {
-		if file.created && !file.forgotten && used[file.inode] {
-			if err := w.record.add(file.inode); err != nil {
-				return err
-			}
-			file.recorded = true
+		use, isUsed := used[file.inode]
+		isMapped := len(use.mappedBy) > 0
+		file.isOpen = isUsed && !isMapped
+		if !isMapped || !file.created || file.forgotten {
+			unmapped = append(unmapped, file)
+			continue
 		}
+		if err := w.record.add(file.inode); err != nil {
+			return nil, err
+		}
+		file.mappedBy = use.mappedBy
 	}
-	return nil
+	return unmapped, nil
 }
 
 // confirmCreator sets created in those of the files that no other process has. The given processes
@@ -277,23 +330,22 @@ func (w *shmWatcher) confirmCreator(files []*shmFile, processes []int) error {
 	return nil
 }
 
-// usedBy returns the inodes of the files in the directory that processes have open or mapped. The
-// value is true for one that they can both read and write. A process that has exited, or that /proc
-// hides, has none.
-func (w *shmWatcher) usedBy(processes []int) map[uint64]bool {
-	used := map[uint64]bool{}
+// usedBy returns the files in the directory that processes have open or mapped, by inode. A process
+// that has exited, or that /proc hides, has none.
+func (w *shmWatcher) usedBy(processes []int) map[uint64]shmUse {
+	used := map[uint64]shmUse{}
 	for _, pid := range processes {
 		// Descriptors come first, because a program may close one as soon as it has mapped the file.
 		links, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", pid))
 		for _, link := range links {
 			target, _ := os.Readlink(link)
-			var file, descriptor unix.Stat_t
+			var file unix.Stat_t
 			if !strings.HasPrefix(target, w.dir+"/") || unix.Stat(link, &file) != nil || file.Dev != w.device {
 				continue
 			}
-			const readWrite = unix.S_IRUSR | unix.S_IWUSR
-			isWritable := unix.Lstat(link, &descriptor) == nil && descriptor.Mode&readWrite == readWrite
-			used[file.Ino] = used[file.Ino] || isWritable
+			if _, isKnown := used[file.Ino]; !isKnown {
+				used[file.Ino] = shmUse{}
+			}
 		}
 
 		p, err := procfs.NewProc(pid)
@@ -302,12 +354,23 @@ func (w *shmWatcher) usedBy(processes []int) map[uint64]bool {
 		}
 		mappings, _ := p.ProcMaps()
 		for _, m := range mappings {
-			if m.Dev == w.device {
-				used[m.Inode] = used[m.Inode] || m.Perms.Shared && m.Perms.Write
+			if m.Dev != w.device {
+				continue
 			}
+			use := used[m.Inode]
+			if m.Perms.Shared && m.Perms.Write {
+				use.mappedBy = append(use.mappedBy, pid)
+			}
+			used[m.Inode] = use
 		}
 	}
 	return used
+}
+
+// hasMemory reports whether a process runs. One that exits loses this link before its mappings end.
+func hasMemory(pid int) bool {
+	_, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid))
+	return err == nil
 }
 
 // descendants returns the IDs of the server's processes.

@@ -95,10 +95,21 @@ var terminalColor = regexp.MustCompile(`\x1b\[[0-9;]*[A-Za-z]`)
 // progress bar is a line.
 func splitOutput(text string) (lines []string) {
 	for line := range strings.FieldsFuncSeq(text, func(r rune) bool { return r == '\n' || r == '\r' }) {
-		line = strings.TrimRight(input.Clean(terminalColor.ReplaceAllString(line, ""), maxTailLine), " ")
+		line = shortened(strings.TrimRight(terminalColor.ReplaceAllString(line, ""), " "))
+		line = strings.TrimRight(input.Clean(line, maxTailLine), " ")
 		if line != "" && !isProbeLog([]byte(line)) {
 			lines = append(lines, strings.Clone(line)) // it must not keep all of text in memory
 		}
 	}
 	return lines
+}
+
+// shortened leaves out the middle of a long line, because a structured log may end with its message.
+func shortened(line string) string {
+	const gap = " [...] "
+	const half = (maxTailLine - len(gap)) / 2
+	if len(line) <= maxTailLine {
+		return line
+	}
+	return line[:half] + gap + line[len(line)-half:]
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"unicode/utf8"
 
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
@@ -32,14 +33,15 @@ func TestTail_ExcerptHasOnlyRecentErrors(t *testing.T) {
 func TestTail_ExcerptIsBoundedText(t *testing.T) {
 	var output tail
 	for range 100 {
-		fmt.Fprintf(&output, "\x1b[31m\x1b]0;title\a\xff%s\n", strings.Repeat("é", 5000))
+		fmt.Fprintf(&output, "\x1b[31m\x1b]0;title\a\xff%s the cause\n", strings.Repeat("é", 5000))
 	}
 	lines := output.excerpt()
 	if len(lines) != tailLines {
 		t.Errorf("got %d lines", len(lines))
 	}
 	for _, line := range lines {
-		if len(line) > maxTailLine || strings.ContainsAny(line, "\x1b\a\xff") {
+		isText := utf8.ValidString(line) && !strings.ContainsAny(line, "\x1b\a")
+		if len(line) > maxTailLine || !isText || !strings.HasSuffix(line, "the cause") {
 			t.Fatalf("got %q", line)
 		}
 	}
