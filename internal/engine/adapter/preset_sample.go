@@ -10,6 +10,7 @@ import (
 	"github.com/hastate/hastate/internal/engine/evidence"
 	"github.com/hastate/hastate/internal/engine/kinds"
 	"github.com/hastate/hastate/internal/engine/preset"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // sampler is a preset.Server whose model may generate text.
@@ -57,6 +58,25 @@ func (w *watching) sendSample(ctx context.Context) {
 		w.learn(ctx, func(now time.Time) {
 			w.sampling = false
 			w.tracker.SampleEnded(now, sample, err)
+			w.unloadWrongModel(ctx)
 		})
+	})
+}
+
+// unloadWrongModel has a server that swaps its models unload one whose answers are wrong, if that is due.
+func (w *watching) unloadWrongModel(ctx context.Context) {
+	model := w.tracker.TakeModelToUnload()
+	if model == "" {
+		return
+	}
+
+	w.cfg.Logger.Warn("unloading a model that gives wrong answers", "model", model)
+	w.wg.Go(func() {
+		// The server first finishes the model's requests.
+		call, cancel := context.WithTimeout(ctx, w.limits.Prefill)
+		defer cancel()
+		if err := w.server.Unload(call, &pb.ModelRef{Name: model}); err != nil {
+			w.cfg.Logger.Warn("cannot unload the model", "model", model, "error", err)
+		}
 	})
 }

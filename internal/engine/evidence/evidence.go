@@ -87,8 +87,6 @@ type Work struct {
 type Memory struct {
 	// Models have finished loading.
 	Models []string
-	// FellToCPU is one of them that was on a GPU before, if none is now. Otherwise it is "".
-	FellToCPU string
 	// Variants has the other models that one in memory serves without a load, with that one's name.
 	Variants map[string]string
 }

@@ -51,15 +51,20 @@ func (s *swappingOllama) Look(ctx context.Context) Look {
 		return s.strange(ctx, "ollama", a)
 	}
 
-	s.noteMemory(ctx, models)
+	// A client may have asked for that, and an ejected server would never replace the model.
+	if fellToCPU := s.noteMemory(ctx, models); fellToCPU != "" {
+		ready.Warning = fellToCPU + " was on a GPU, and now runs on the CPU: check the GPU, and run 'ollama stop " +
+			fellToCPU + "'"
+	}
 	if pulled := s.recentlyStored(ctx); len(models) == 0 && pulled != nil && len(pulled) == 0 {
 		ready.Warning = s.pullAdvice("MODEL")
 	}
 	return ready
 }
 
-// noteMemory updates the result of InMemory.
-func (s *swappingOllama) noteMemory(ctx context.Context, models []loaded) {
+// noteMemory updates the result of InMemory. It returns a model that was on a GPU before, if none is
+// now, and otherwise "".
+func (s *swappingOllama) noteMemory(ctx context.Context, models []loaded) (fellToCPU string) {
 	s.lookMu.Lock()
 	defer s.lookMu.Unlock()
 	before, _ := s.InMemory()
@@ -80,14 +85,15 @@ func (s *swappingOllama) noteMemory(ctx context.Context, models []loaded) {
 		if m.SizeVRAM > 0 {
 			s.wasOnGPU[m.Digest] = true
 		} else if m.Size > 0 && s.wasOnGPU[m.Digest] {
-			state.memory.FellToCPU = untagged(m.Name)
+			fellToCPU = untagged(m.Name)
 		}
 	}
 	if slices.ContainsFunc(models, func(m loaded) bool { return m.SizeVRAM > 0 }) {
-		state.memory.FellToCPU = "" // the GPU works, so that was a client's or Ollama's choice
+		fellToCPU = "" // the GPU works, so that was a client's or Ollama's choice
 	}
 	state.memory.Variants = s.findVariants(ctx, models)
 	s.latest.Store(&state)
+	return fellToCPU
 }
 
 // InMemory returns the models that were in memory at the last Look, or on their way there, and more

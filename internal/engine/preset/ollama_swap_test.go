@@ -105,9 +105,9 @@ func TestOllama_SwappingNoticesTheCPU(t *testing.T) {
 		f.mu.Lock()
 		f.answers["GET /api/ps"] = ok(`{"models":[` + step[0] + `]}`)
 		f.mu.Unlock()
-		s.Look(soon(t))
-		if _, memory := s.InMemory(); memory.FellToCPU != step[1] {
-			t.Errorf("with %s, %q has fallen to the CPU", step[0], memory.FellToCPU)
+		warning := s.Look(soon(t)).Warning
+		if model, _, _ := strings.Cut(warning, " was on a GPU"); model != step[1] {
+			t.Errorf("with %s, the warning is %q", step[0], warning)
 		}
 	}
 }

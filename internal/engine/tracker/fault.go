@@ -70,7 +70,7 @@ func (t *Tracker) faultNeedsRestart() bool {
 		return false
 	}
 	if t.fault.code != condition.Errors {
-		return !t.fault.restarted && t.work.HasReplacement()
+		return !t.fault.restarted && t.work.HasReplacement() && !t.swap.active
 	}
 
 	isLast := t.work.Replaceable != nil && !t.work.HasReplacement()

@@ -26,18 +26,23 @@ func (t *Tracker) Swaps(memory evidence.Memory) {
 	t.swap.active = true
 	t.swap.inMemory = memory.Models
 
-	switch {
-	case t.fault.code == condition.WrongAnswers && !slices.Contains(memory.Models, t.swap.sampled):
+	if t.fault.code == condition.WrongAnswers && !slices.Contains(memory.Models, t.swap.sampled) {
 		if t.fault.restarted {
 			t.swap.restartedFor = t.swap.sampled
 		}
 		t.fault = fault{}
-	case t.fault.code == condition.Slow && memory.FellToCPU == "":
-		t.fault = fault{}
-	case t.fault.code == condition.None && memory.FellToCPU != "":
-		// A client may have asked for that, so it counts toward no restart.
-		t.fault = fault{code: condition.Slow, reason: memory.FellToCPU + " was on a GPU, and now runs on the CPU"}
 	}
+}
+
+// TakeModelToUnload returns a model that such a server is to unload now, or "". Each has a process of
+// its own, so that is the one restart for its wrong answers, and the other models keep running.
+func (t *Tracker) TakeModelToUnload() string {
+	isDue := t.swap.active && t.fault.code == condition.WrongAnswers && t.fault.count >= t.cfg.Canaries
+	if !isDue || t.fault.restarted {
+		return ""
+	}
+	t.fault.noteRestart()
+	return t.swap.sampled
 }
 
 // ModelToSample returns the model that such a server's next sample is for. It is "" if none is

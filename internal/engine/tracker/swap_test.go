@@ -27,30 +27,35 @@ func swappingWorld(t *testing.T) (w *world, complain func()) {
 	}
 }
 
-func TestSwap_AWrongModelGetsOneRestart(t *testing.T) {
+func TestSwap_AWrongModelIsUnloadedOnce(t *testing.T) {
 	w, complain := swappingWorld(t)
-	restart := func() {
+	unload := func() {
 		w.becomes(ejected, 0, time.Minute, complain)
 		w.wantCause(condition.WrongAnswers, "the answers of b are one repeated token")
-		w.becomes(restarted, 0, time.Minute, nil)
-		w.NewProcess()
+		w.stays(ejected, time.Hour, nil) // a restart would end the requests of a
+		if first, second := w.TakeModelToUnload(), w.TakeModelToUnload(); first != "b" || second != "" {
+			t.Fatalf("it unloads %q, and then %q", first, second)
+		}
 		w.leaves()
-		w.Swaps(evidence.Memory{})
+		w.Swaps(evidence.Memory{Models: []string{"a"}})
 		w.stays(ok, time.Minute, nil) // an ejected server would never load the model
 		w.Swaps(evidence.Memory{Models: []string{"b"}})
 	}
 
-	restart()
+	unload()
 	w.becomes(ejected, 0, time.Minute, complain)
 	w.stays(ejected, time.Hour, complain)
 	w.wantCause(condition.StillWrong, "also after a restart")
+	if model := w.TakeModelToUnload(); model != "" {
+		t.Errorf("it unloads %s again", model)
+	}
 
 	wrong := w.answer
 	w.answer = sampleAt(slowToken)
 	w.leaves()
 	w.becomes(ok, 0, time.Minute, nil)
 	w.answer = wrong
-	restart()
+	unload()
 }
 
 func TestSwap_NoSampleLoadsAModel(t *testing.T) {
@@ -72,13 +77,4 @@ func TestSwap_AModelWithoutSamplesExcusesNoOther(t *testing.T) {
 	w.stays(ok, time.Minute, complain)
 	w.result = nil
 	w.becomes(ejected, 0, time.Minute, complain)
-}
-
-func TestSwap_AModelOnTheCPUEjects(t *testing.T) {
-	w, _ := swappingWorld(t)
-	w.Swaps(evidence.Memory{Models: []string{"a"}, FellToCPU: "a"})
-	w.stays(ejected, time.Hour, nil)
-	w.wantCause(condition.Slow, "a was on a GPU")
-	w.Swaps(evidence.Memory{})
-	w.stays(ok, time.Minute, nil)
 }
