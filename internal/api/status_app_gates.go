@@ -4,17 +4,15 @@ package api
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"time"
 
+	"github.com/hastate/hastate/internal/observe/headline"
 	"github.com/hastate/hastate/internal/state/feature"
 	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
-
-// uptimeMarginMillis allows for a gate that starts just before the last report of the one that it
-// replaces, and for the interval of the reports.
-const uptimeMarginMillis = 4000
 
 // addAppGates lists each application gate that reports.
 func (s *Services) addAppGates(res *pb.StatusResponse, there surroundings) {
@@ -47,15 +45,22 @@ func latestReports(all []*pb.AppGateStatus) []*pb.AppGateStatus {
 }
 
 // addSilentAppGates lists the gates that have fallen silent under traffic, and returns their problems.
-// res must have the gates that report.
+// An idle one gets a warning. res must have the gates that report.
 func (s *Services) addSilentAppGates(res *pb.StatusResponse, there surroundings) (problems []problem.Problem) {
 	former := s.cfg.FormerAppGates()
 	for _, response := range there.responses {
 		former = append(former, response.GetFormerAppGates()...)
 	}
-	res.SilentAppGates = silentGates(res.GetAppGates(), former)
 
-	for _, gate := range res.GetSilentAppGates() {
+	for _, gate := range silentGates(res.GetAppGates(), former) {
+		// It may be on a laptop that sleeps.
+		if !hadRequests(gate) {
+			const format = "the application gate %s at %s was idle, and stopped reporting without a shutdown"
+			res.Warnings = append(res.Warnings, fmt.Sprintf(format, gate.GetName(), gate.GetAddress()))
+			continue
+		}
+
+		res.SilentAppGates = append(res.SilentAppGates, gate)
 		p := problem.New(problem.GateSilent, problem.Subject{Item: gate.GetName()},
 			"the application gate %s at %s had requests, and stopped reporting without a shutdown",
 			gate.GetName(), gate.GetAddress()).
@@ -66,8 +71,8 @@ func (s *Services) addSilentAppGates(res *pb.StatusResponse, there surroundings)
 	return problems
 }
 
-// silentGates returns those of the former gates that had requests, have not shut down, and have not
-// been started again.
+// silentGates returns those of the former gates that have not shut down, and have not been started
+// again.
 func silentGates(reporting, former []*pb.AppGateStatus) (silent []*pb.AppGateStatus) {
 	for _, gate := range former {
 		isSame := func(other *pb.AppGateStatus) bool { return other.GetId() == gate.GetId() }
@@ -76,14 +81,11 @@ func silentGates(reporting, former []*pb.AppGateStatus) (silent []*pb.AppGateSta
 
 		// A gate that has the same name, but ran beside this one, is no replacement.
 		replaces := func(other *pb.AppGateStatus) bool {
-			startedAgo := other.GetReportedAgoMs() + other.GetUptimeMs()
-			return !isSame(other) && other.GetName() == gate.GetName() &&
-				other.GetReportedAgoMs() < gate.GetReportedAgoMs() &&
-				startedAgo <= gate.GetReportedAgoMs()+uptimeMarginMillis
+			return !isSame(other) && other.GetName() == gate.GetName() && headline.StartedAfter(other, gate)
 		}
 		restarted := slices.ContainsFunc(reporting, replaces) || slices.ContainsFunc(former, replaces)
 
-		if hadRequests(gate) && !gate.GetLeft() && !moved && !restarted {
+		if !gate.GetLeft() && !moved && !restarted {
 			silent = append(silent, gate)
 		}
 	}

@@ -3,6 +3,7 @@
 package api
 
 import (
+	"strings"
 	"testing"
 
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -16,8 +17,6 @@ func TestSilentGates(t *testing.T) {
 		}
 	}
 	hung := gate("a", 30, 100)
-	idle := gate("a", 30, 100)
-	idle.Running = 0
 	stopped := gate("a", 40, 110)
 	stopped.Left = true
 	movedAway := gate("a", 20, 50)
@@ -30,7 +29,6 @@ func TestSilentGates(t *testing.T) {
 		"hung":                      {nil, gates{hung}, 1},
 		"hung after a move":         {nil, gates{movedAway, hung}, 1},
 		"hung beside one of a name": {gates{gate("b", 1, 500)}, gates{hung}, 1},
-		"idle":                      {nil, gates{idle}, 0},
 		"stopped":                   {nil, gates{stopped}, 0},
 		"stopped at another node":   {nil, gates{hung, stopped}, 0},
 		"reports to an older node":  {gates{gate("a", 1, 0)}, gates{hung}, 0},
@@ -39,5 +37,20 @@ func TestSilentGates(t *testing.T) {
 		if got := silentGates(c.reporting, c.former); len(got) != c.silent {
 			t.Errorf("%s: got %v", name, got)
 		}
+	}
+}
+
+func TestSilentGates_AnIdleOneIsOnlyAWarning(t *testing.T) {
+	former := []*pb.AppGateStatus{{Id: "a", Name: "laptop"}, {Id: "b", Name: "shop", Running: 1}}
+	var services Services
+	services.cfg.FormerAppGates = func() []*pb.AppGateStatus { return former }
+	var res pb.StatusResponse
+
+	problems := services.addSilentAppGates(&res, surroundings{})
+	if len(problems) != 1 || len(res.GetSilentAppGates()) != 1 || res.GetSilentAppGates()[0].GetName() != "shop" {
+		t.Errorf("got the problems %v for %v", problems, res.GetSilentAppGates())
+	}
+	if warnings := res.GetWarnings(); len(warnings) != 1 || !strings.Contains(warnings[0], "laptop") {
+		t.Errorf("got the warnings %q", warnings)
 	}
 }

@@ -193,7 +193,8 @@ func (g *Gate) countTraffic(call *request, outcome exchange.Outcome) {
 		counts.ServerErrors = 1
 	default:
 		counts.Served = 1
-		if call.Result.Retries > 0 || call.Result.Fallback != "" {
+		wasMoved := call.Result.Retries > 0 || call.Result.Fallback != ""
+		if wasMoved && outcome.Code < http.StatusBadRequest {
 			counts.Saved = 1 // it would have failed without the gate
 		}
 		firstByte := call.reply.firstByte

@@ -54,7 +54,7 @@ func ofGroup(g *pb.Group, st *pb.StatusResponse) *pb.GroupHeadline {
 	switch {
 	case pool.Serving == 0 && !servedAnyway && !switchesOver && !promotes:
 		return result(Down, Critical, whyNoServer(pool))
-	case seen.failsNow() && !seen.served.isCurrent() && seen.failed.count > 1:
+	case seen.failsNow() && !seen.served.isCurrent() && seen.failed.count >= minUnserved:
 		return result(Down, Critical, seen.describeFailures())
 	case seen.failsNow():
 		return result(Failing, Critical, seen.describeFailures())
@@ -82,16 +82,6 @@ func ofGroup(g *pb.Group, st *pb.StatusResponse) *pb.GroupHeadline {
 		return result(Recovered, Warning, seen.describeFailures())
 	}
 	return result(Served, OK, "")
-}
-
-// silentGateOf returns a silent application gate that had requests for a group, or nil.
-func silentGateOf(group string, st *pb.StatusResponse) *pb.AppGateStatus {
-	for _, gate := range st.GetSilentAppGates() {
-		if gate.GetTraffic().GetByGroup()[group] != nil {
-			return gate
-		}
-	}
-	return nil
 }
 
 // whyNoServer explains a pool in which no server takes requests.

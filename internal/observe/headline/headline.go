@@ -65,7 +65,7 @@ func unserved(groups []*pb.GroupHeadline, st *pb.StatusResponse) (level, text st
 	// A gate that has no routes or is short of CPU does not find out which model a request is for.
 	unrouted := requestsOf("", st)
 
-	switch silent := st.GetSilentAppGates(); {
+	switch silent := unreplacedGates(st); {
 	case len(down) > 0:
 		return Critical, "Clients of " + names(down) + " are not served"
 	case len(failing) > 0:

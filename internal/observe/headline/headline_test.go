@@ -64,7 +64,8 @@ func TestOf_Requests(t *testing.T) {
 		"served//50/0 refused/overload/5/0":    "warning: Some requests for chat are refused for overload",
 		"served//50/0 failed/cut/1/20":         "warning: Serving, but requests failed in the last minute",
 		"served//50/20 abandoned/timeout/20/0": "critical: Clients of chat are not served. 20 of the last minute's 70",
-		"served//50/20 failed/gate/9/0":        "critical: Clients of chat are not served",
+		"served//50/20 failed/gate/10/0":       "critical: Clients of chat are not served",
+		"failed/server/2/0":                    "critical: Some requests for chat fail",
 		"served//1/50 failed/server/1/30":      "critical: Some requests for chat fail",
 		"served//20/0 failed/server/10/1": "critical: Some requests for chat fail. " +
 			"10 of the last minute's 30 requests failed with an error of the model server",
@@ -101,6 +102,21 @@ func TestOf_Cluster(t *testing.T) {
 		},
 		"a silent gate": {
 			func(st *pb.StatusResponse) { st.SilentAppGates = []*pb.AppGateStatus{{Name: "shop"}} },
+			"critical: Clients of the application gate shop", "critical: Clients of the application gate shop",
+		},
+		"a replaced gate": {
+			func(st *pb.StatusResponse) {
+				st.SilentAppGates = []*pb.AppGateStatus{{Name: "old", ReportedAgoMs: 30000}}
+				st.AppGates[0].UptimeMs = 20000
+				st.ProblemDetails = []*pb.Problem{{}}
+			},
+			"warning: Serving, with 1 problem", "warning: Serving, with 1 problem",
+		},
+		"a silent gate beside an older one": {
+			func(st *pb.StatusResponse) {
+				st.SilentAppGates = []*pb.AppGateStatus{{Name: "shop", ReportedAgoMs: 30000}}
+				st.AppGates[0].UptimeMs = 90000
+			},
 			"critical: Clients of the application gate shop", "critical: Clients of the application gate shop",
 		},
 		"a promotion": {

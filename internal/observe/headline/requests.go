@@ -16,8 +16,8 @@ const (
 	// currentFor is how long a request says something about the present. It spans three reports of
 	// an application gate.
 	currentFor = 6 * time.Second
-	// minTimeouts in a minute are more than impatient users cause.
-	minTimeouts = 10
+	// minUnserved requests in a minute are more than an impatient user or a wrong request causes.
+	minUnserved = 10
 )
 
 // tally counts the requests of the last minute that ended in one way.
@@ -104,7 +104,7 @@ func (r *requests) failsNow() bool {
 
 // timesOut reports whether many clients give up, while none is served.
 func (r *requests) timesOut() bool {
-	return r.timedOut.count >= minTimeouts && r.timedOut.isCurrent() && !r.served.isCurrent()
+	return r.timedOut.count >= minUnserved && r.timedOut.isCurrent() && !r.served.isCurrent()
 }
 
 func (r *requests) share(part tally) string {

@@ -1,0 +1,41 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package headline
+
+import (
+	"slices"
+
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// uptimeMarginMillis allows for a gate that starts just before the last report of the one that it
+// replaces, and for the interval of the reports.
+const uptimeMarginMillis = 4000
+
+// StartedAfter reports whether an application gate started only when a former one sent its last report.
+func StartedAfter(gate, former *pb.AppGateStatus) bool {
+	startedAgo := gate.GetReportedAgoMs() + gate.GetUptimeMs()
+	return gate.GetReportedAgoMs() < former.GetReportedAgoMs() &&
+		startedAgo <= former.GetReportedAgoMs()+uptimeMarginMillis
+}
+
+// silentGateOf returns a silent application gate that had requests for a group, or nil.
+func silentGateOf(group string, st *pb.StatusResponse) *pb.AppGateStatus {
+	for _, gate := range unreplacedGates(st) {
+		if gate.GetTraffic().GetByGroup()[group] != nil {
+			return gate
+		}
+	}
+	return nil
+}
+
+// unreplacedGates returns the silent application gates whose clients may have no other. A new
+// container has a new name, so any gate with the same certificate that has started since may be the
+// replacement.
+func unreplacedGates(st *pb.StatusResponse) []*pb.AppGateStatus {
+	return slices.DeleteFunc(slices.Clone(st.GetSilentAppGates()), func(silent *pb.AppGateStatus) bool {
+		return slices.ContainsFunc(st.GetAppGates(), func(other *pb.AppGateStatus) bool {
+			return other.GetCertificateId() == silent.GetCertificateId() && StartedAfter(other, silent)
+		})
+	})
+}
