@@ -33,12 +33,12 @@ var (
 	placedElsewhere = regexp.MustCompile(` (?:--data-parallel-(?:size-local|rank|start-rank|external-lb|hybrid-lb)|` +
 		`-dp[lnreh])\b|(?:-backend|-dpb)[= ]ray\b`)
 	// ownShm matches the container options that provide shared memory.
-	ownShm = regexp.MustCompile(` --(?:ipc|shm-size|pod)[= ]|[:= ]/dev/shm\b`)
+	ownShm = regexp.MustCompile(` --ipc[= ](?:host|container:)| --(?:shm-size|pod)[= ]|[:= ]/dev/shm\b`)
 )
 
-// parallelSize returns the last value of a flag, or 1, and the flag as it is written.
-func (s *server) parallelSize(flag *regexp.Regexp) (size int, written string) {
-	matches := flag.FindAllStringSubmatch(s.lineWithDashes(), -1)
+// sizeIn returns the last value of a flag in a line, or 1, and the flag as it is written.
+func sizeIn(line string, flag *regexp.Regexp) (size int, written string) {
+	matches := flag.FindAllStringSubmatch(line, -1)
 	if matches == nil {
 		return 1, ""
 	}
@@ -58,7 +58,7 @@ func (s *server) worldSize() (size int, flags string) {
 
 	size = 1
 	for _, factor := range factors {
-		value, written := s.parallelSize(factor)
+		value, written := sizeIn(s.lineWithDashes(), factor)
 		size *= value
 		flags += written
 	}
@@ -92,7 +92,7 @@ func (s *server) lacksSharedMemory() bool {
 // usesFixedPort reports whether the server's head listens on a port that any other would take too.
 func (s *server) usesFixedPort() bool {
 	flag := s.kind.Ranks.DataParallelPortFlag
-	size, _ := s.parallelSize(dataParallel)
+	size, _ := sizeIn(s.lineWithDashes(), dataParallel)
 	return s.rank != nil && flag != "" && size > 1 && !s.hasAnyFlag(flag, "-dpp")
 }
 

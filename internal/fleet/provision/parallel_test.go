@@ -81,14 +81,23 @@ func TestParallel_AnUpgradeRestartsNoServer(t *testing.T) {
 
 func TestWeightsDaemon_IsRefusedWhereItCannotWork(t *testing.T) {
 	const daemon = ", env: {HASTATE_WEIGHTS_DAEMON: /opt/vllm preload --model m --port 1 -tp 2}"
-	for keys, want := range map[string]string{
-		vllmProgram + daemon: "--port 7302",
-		"preset: vllm, command: vllm serve /v2, env: {HASTATE_WEIGHTS_DAEMON: vllm preload --model /v1}":  "loads /v1",
-		"preset: vllm, command: vllm serve /v1, env: {HASTATE_WEIGHTS_DAEMON: vllm preload --model /v1/}": "--port 7302",
-		vllmContainer + daemon: "a container cannot reach",
-		vllmProgram + daemon + ", hosts: 10.0.0.2, gpus: [0], spares: {10.0.0.1: [1]}":              "idle spare",
-		"preset: vllm, version: m:1, command: '/opt/vllm serve /{version} --load-format ipc_cache'": "old version's weights",
+	const client = vllmProgram + "--load-format ipc_cache "
+	pair := func(model, daemonModel string) string {
+		return "preset: vllm, command: vllm serve " + model + " --load-format ipc_cache, " +
+			"env: {HASTATE_WEIGHTS_DAEMON: vllm preload --model " + daemonModel + "}"
+	}
+	for _, c := range []struct{ keys, want string }{
+		{client + "-tp 2" + daemon, "--port 7302"},
+		{client + daemon, "give both -tp 2"},
+		{vllmProgram + "-tp 2" + daemon, "a second copy"},
+		{"preset: vllm, command: '/opt/run.sh {port}'" + daemon, "/opt/run.sh 7302"},
+		{pair("/v2", "/v1"), "loads /v1"},
+		{pair("/v1", "/v1/"), "--port 7302"},
+		{pair("Qwen/Qwen3-8B", "Qwen/Qwen3-8B-Base"), "loads Qwen/Qwen3-8B-Base"},
+		{vllmContainer + daemon, "a container cannot reach"},
+		{client + "-tp 2" + daemon + ", hosts: 10.0.0.2, gpus: [0], spares: {10.0.0.1: [1]}", "idle spare"},
+		{"preset: vllm, version: m:1, command: '/opt/vllm serve /{version} --load-format ipc_cache'", "old version's weights"},
 	} {
-		expect(t, commandsAndWarnings(planAcross(t, keys)), want)
+		expect(t, commandsAndWarnings(planAcross(t, c.keys)), c.want)
 	}
 }

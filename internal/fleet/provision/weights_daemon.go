@@ -3,10 +3,11 @@
 package provision
 
 import (
+	"cmp"
+	"path"
+	"regexp"
 	"slices"
 	"strings"
-
-	"github.com/hastate/hastate/internal/engine/weights"
 )
 
 // WeightsDaemonVariable has the command that hanode-weights@.service runs beside a server.
@@ -34,11 +35,43 @@ func (s *server) checkWeightsDaemon() error {
 	case strings.Contains(daemon, "\\\n"):
 		return s.commandAt.errorf("no shell runs %s: remove the \\ at the end of its lines", WeightsDaemonVariable)
 	}
+	return s.checkDaemonCommand(daemon)
+}
 
-	for _, path := range weights.Paths(strings.Fields(daemon)) {
-		if !slices.Contains(weights.Paths(s.Command), path) {
-			return s.commandAt.errorf("%s loads %s, which the server could take for its own model: give both the same path",
-				WeightsDaemonVariable, path)
+// daemonModel matches the model in the command of vLLM's or SGLang's daemon.
+var daemonModel = regexp.MustCompile(` --model(?:[-_]path)?[= ]([^\s"']+)`)
+
+// checkDaemonCommand refuses a daemon whose weights are not those that the server needs.
+func (s *server) checkDaemonCommand(daemon string) error {
+	daemon = strings.Join(strings.Fields(daemon), " ")
+	model := daemonModel.FindStringSubmatch(daemon)
+	if model == nil || s.kind.Ranks.RankFlag == "" { // it is another program
+		return nil
+	}
+
+	line := s.lineWithDashes()
+	namesModel := slices.ContainsFunc(s.Command, func(argument string) bool {
+		words := strings.FieldsFunc(argument, func(r rune) bool { return strings.ContainsRune(" ='\"\n", r) })
+		return slices.ContainsFunc(words, func(word string) bool { return path.Clean(word) == path.Clean(model[1]) })
+	})
+	usesDaemon := strings.Contains(line, "ipc-cache") || strings.Contains(line, "--weight-cache-mode")
+	switch {
+	case !usesDaemon && s.hidesFlags():
+		return nil
+	case !namesModel:
+		return s.commandAt.errorf("%s loads %s, which the server could take for its own model: give both the same one",
+			WeightsDaemonVariable, model[1])
+	case !usesDaemon:
+		return s.commandAt.errorf("the server would load a second copy of the weights beside %s: "+
+			"add --load-format ipc_cache for vLLM, or --weight-cache-mode client for SGLang", WeightsDaemonVariable)
+	}
+
+	for _, flag := range modelParallel {
+		size, written := sizeIn(line, flag)
+		daemonSize, daemonWritten := sizeIn(strings.ReplaceAll(daemon, "_", "-"), flag)
+		if size != daemonSize {
+			return s.commandAt.errorf("the server and %s split the model differently: give both%s",
+				WeightsDaemonVariable, cmp.Or(written, daemonWritten))
 		}
 	}
 	return nil
