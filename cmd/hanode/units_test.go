@@ -66,7 +66,7 @@ func TestUnits_TemplateHasTheSameSettings(t *testing.T) {
 			t.Fatal(err)
 		}
 		return regexp.MustCompile(
-			`(?m)^(#|Description=|ConditionPathExists=|After=keepalived|\w+=CAP_NET_RAW$).*\n|(-servers)?/%i| hanode\.service$`,
+			`(?m)^(#|Description=|ConditionPathExists=|JoinsNamespaceOf=hanode-weights@|After=keepalived|\w+=CAP_NET_RAW$).*\n|(-servers)?/%i| hanode\.service$`,
 		).ReplaceAllString(string(unit), "")
 	}
 	plain, template := settings("hanode.service"), settings("hanode@.service")
