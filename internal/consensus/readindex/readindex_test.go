@@ -209,32 +209,35 @@ func TestLeader_Barrier(t *testing.T) {
 // TestLeader_RequestsShareTheNextRound: a request never gets the index of a
 // round that began before it.
 func TestLeader_RequestsShareTheNextRound(t *testing.T) {
-	w := newWorld("n1", "n2", "n3")
-	l := newLeader(t, w, 10*time.Second)
-	runUntilCleanup(t, l.Run)
-	first := ask(t.Context(), l)
-	<-w.kicks
-	w.clock.Advance(time.Millisecond)
-	w.locked(func() { w.commit = 20 }) // a write is acknowledged
-	const n = 50
-	var later []chan answer
-	for range n {
-		later = append(later, ask(t.Context(), l))
-	}
-	w.answer("n2", w.clock.Now().Add(-time.Millisecond))
-	if a := <-first; a.err != nil || a.index != 7 {
-		t.Fatalf("first round: %v", a)
-	}
-	<-w.kicks
-	w.answer("n2", w.clock.Now())
-	for _, got := range later {
-		if a := <-got; a.err != nil || a.index != 20 {
-			t.Fatalf("a later request got %v", a)
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld("n1", "n2", "n3")
+		l := newLeader(t, w, 10*time.Second)
+		runUntilCleanup(t, l.Run)
+		first := ask(t.Context(), l)
+		<-w.kicks
+		w.clock.Advance(time.Millisecond)
+		w.locked(func() { w.commit = 20 }) // a write is acknowledged
+		const n = 50
+		var later []chan answer
+		for range n {
+			later = append(later, ask(t.Context(), l))
 		}
-	}
-	if extra := len(w.kicks); extra > n/2 {
-		t.Fatalf("%d rounds for %d requests", extra, n)
-	}
+		synctest.Wait()
+		w.answer("n2", w.clock.Now().Add(-time.Millisecond))
+		if a := <-first; a.err != nil || a.index != 7 {
+			t.Fatalf("first round: %v", a)
+		}
+		<-w.kicks
+		w.answer("n2", w.clock.Now())
+		for _, got := range later {
+			if a := <-got; a.err != nil || a.index != 20 {
+				t.Fatalf("a later request got %v", a)
+			}
+		}
+		if extra := len(w.kicks); extra > 0 {
+			t.Fatalf("%d more rounds for %d requests", extra, n)
+		}
+	})
 }
 
 func TestLeader_TimesOut(t *testing.T) {
