@@ -12,7 +12,7 @@ from google.protobuf import descriptor_pb2
 from grpc_tools import protoc
 
 ROOT = Path(__file__).resolve().parent.parent
-NAMES = ["availability", "cluster", "common", "errors", "group", "instance", "rpc_status", "session"]
+NAMES = ["availability", "cluster", "common", "errors", "group", "instance", "model", "rpc_status", "session"]
 # The generated code demands a protobuf runtime as new as its generator, although it uses only the builder API.
 VERSION_CHECK = re.compile(
     r"^from google\.protobuf import runtime_version .*?\n|^_runtime_version\.Validate.*?^\)\n", re.M | re.S
