@@ -265,8 +265,9 @@ bench-balance-vllm: ## the overload scene of bench-balance on real vLLM's schedu
 		$(SCRIPTED)/isolated.sh bin/bench balance -hanode bin/hanode -vllm-env "$$env" -scripted $(SCRIPTED) $(ARGS)
 
 ROUTERS ?= $(TOOLS)/routers
+# LiteLLM does not support Python 3.15.
 $(ROUTERS)/complete: bench/routers/requirements.txt
-	python3 -m venv $(ROUTERS) && $(ROUTERS)/bin/pip install --quiet -r $< && touch $@
+	scripts/python-prefix.sh 3.14 $(abspath $(ROUTERS)) && $(ROUTERS)/bin/pip install --quiet -r $< && touch $@
 
 bench-gate: build $(ROUTERS)/complete ## what the gate costs, beside HAProxy, nginx, Caddy, vllm-router and LiteLLM; ARGS="-work chat,agent -repetitions 9"
 	@go build -C bench -o ../bin/bench . && caddy=$$(scripts/model-server.sh caddy || :) && \

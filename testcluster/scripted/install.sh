@@ -2,14 +2,19 @@
 # SPDX-License-Identifier: Apache-2.0
 # install.sh vllm|sglang: prints the directory of a Python environment with that server, and creates it in bin/ first if
 # necessary. The packages are the official ones from PyPI, without GPU kernels. Each environment takes 5 to 6 GB, mostly
-# CUDA libraries that PyTorch cannot be imported without. Needs x86-64 Linux, and micromamba or Python 3.11 or later.
+# CUDA libraries that PyTorch cannot be imported without. Needs x86-64 Linux, and micromamba or the Python named below.
 #
 # NEWEST=1 ignores the pinned versions, in an environment of its own.
 set -euo pipefail
 server=${1:-}
-case $server in vllm | sglang) ;; *) echo "usage: install.sh vllm|sglang" >&2; exit 2 ;; esac
-bin=$(cd "$(dirname "$0")/../.." && pwd)/bin
-prefix=$bin/$server${NEWEST:+-newest}
+# The newest Python that each server has a wheel for.
+case $server in
+vllm) version=3.14 ;;
+sglang) version=3.13 ;;
+*) echo "usage: install.sh vllm|sglang" >&2; exit 2 ;;
+esac
+root=$(cd "$(dirname "$0")/../.." && pwd)
+prefix=$root/bin/$server${NEWEST:+-newest}
 python=$prefix/bin/python
 recipe=$(cksum <"$0")
 
@@ -43,16 +48,11 @@ requirements() {
 }
 
 if [ -n "${NEWEST:-}" ] || [ "$(cat "$prefix/.recipe" 2>/dev/null)" != "$recipe" ]; then
-  if ! "$python" -m pip --version >/dev/null 2>&1; then
+  if [[ $("$python" --version 2>/dev/null) != "Python $version".* ]]; then
     rm -rf "$prefix"
-    if command -v micromamba >/dev/null; then
-      MAMBA_ROOT_PREFIX=${MAMBA_ROOT_PREFIX:-$bin/mamba} micromamba create --quiet --yes --prefix "$prefix" \
-        --override-channels --channel conda-forge python=3.11 pip
-    else
-      python3 -m venv "$prefix"
-    fi
+    "$root/scripts/python-prefix.sh" "$version" "$prefix"
   fi
-  "$python" -m pip install --quiet uv
+  "$python" -m pip install --quiet --root-user-action ignore uv
   "install_$server"
   echo "$recipe" >"$prefix/.recipe"
 fi >&2

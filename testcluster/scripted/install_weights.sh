@@ -2,7 +2,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # install_weights.sh: prints the directory with the real model for the tests, and creates it in bin/ first if necessary.
 # It has SmolLM2-135M-Instruct from Hugging Face in source/, the same for llama.cpp in model.gguf, and the chat templates
-# of the trl package in templates/. Needs Python 3.11 or later, and 500 MB.
+# of the trl package in templates/. Needs Python 3.15, and 500 MB.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 prefix=$(cd "$here/../.." && pwd)/bin/weights

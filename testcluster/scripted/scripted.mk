@@ -68,9 +68,9 @@ test-crashes: $(DASHBOARD)/node_modules/.package-lock.json ## real vLLM, SGLang,
 
 .PHONY: test-health
 OVERLOAD ?= 10m
-FASTAPI_PACKAGES := fastapi==0.170.1 uvicorn==0.58.0
+FASTAPI_PACKAGES := fastapi==0.171.0 uvicorn==0.59.1
 bin/fastapi/.installed: $(SCRIPTED)/scripted.mk
-	python3 -m venv bin/fastapi && bin/fastapi/bin/pip install --quiet $(FASTAPI_PACKAGES) && touch $@
+	python3 -m venv --clear bin/fastapi && bin/fastapi/bin/pip install --quiet $(FASTAPI_PACKAGES) && touch $@
 
 # The scripted servers are skipped without -nodejs, but these tests run no SDK.
 test-health: $(if $(FASTAPI_PYTHON),,bin/fastapi/.installed) ## real servers with a stopped engine, NaN weights or overload; RUN=StoppedEngine/vllm, OVERLOAD=1m, FASTAPI_PYTHON
