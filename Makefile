@@ -4,11 +4,11 @@
 TOOLS := $(CURDIR)/bin
 # The linter remembers findings by what is in a file, with its path: those of another checkout, which may be gone, would fail this one.
 export GOLANGCI_LINT_CACHE := $(TOOLS)/lint-cache
-# Versions that conda-forge has, too: see scripts/tool.sh.
-GOLANGCI_VERSION := v2.12.2
+GOLANGCI_VERSION := v2.16.0
+# A version that conda-forge has, too: see scripts/tool.sh.
 BUF_VERSION := v1.66.0
 APIDIFF_VERSION := v0.0.0-20261211212107-2c960c75c82f
-GOVULNCHECK_VERSION := v1.10.0
+GOVULNCHECK_VERSION := v1.11.0
 # The commit of the last release.
 LAST_RELEASE := d5ded299
 VERSION := $(shell cat internal/base/build/VERSION)
@@ -229,7 +229,7 @@ flaky: ## the tests of the cluster and the rigs N times
 tools: $(TOOLS)/golangci-lint-$(GOLANGCI_VERSION) $(TOOLS)/buf-$(BUF_VERSION)
 
 $(TOOLS)/golangci-lint-$(GOLANGCI_VERSION):
-	scripts/tool.sh github.com/golangci/golangci-lint/v2/cmd/golangci-lint $(GOLANGCI_VERSION)
+	CI= scripts/tool.sh github.com/golangci/golangci-lint/v2/cmd/golangci-lint $(GOLANGCI_VERSION) # built, so that it can read this version of Go
 
 $(TOOLS)/buf-$(BUF_VERSION):
 	scripts/tool.sh github.com/bufbuild/buf/cmd/buf $(BUF_VERSION)

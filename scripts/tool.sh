@@ -1,8 +1,7 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
-# tool.sh PACKAGE VERSION: installs the command of a Go package into bin/, and notes that as bin/NAME-VERSION. To build the linter
-# and buf takes six minutes on 2 cores, so CI takes them from conda-forge if micromamba is there. Others build them: a linter
-# cannot read the library of a Go that is newer than its own.
+# tool.sh PACKAGE VERSION: installs the command of a Go package into bin/, and notes that as bin/NAME-VERSION. A build takes
+# minutes on 2 cores, so CI takes the program from conda-forge if micromamba is there.
 set -eu
 cd "$(dirname "$0")/.."
 bin=$(pwd)/bin package=$1 version=$2 name=$(basename "${1%/v[0-9]}")

@@ -19,7 +19,7 @@ jobs:
     # .ci/run installs Debian packages as root, and some tests create namespaces and mounts.
     # Their overlays are in /tmp, which therefore cannot be on the container's own overlay.
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --privileged --init --volume /tmp
     steps:
       - uses: actions/checkout@v5

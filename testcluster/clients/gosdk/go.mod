@@ -1,6 +1,6 @@
 module github.com/hastate/hastate/testcluster/clients/gosdk
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/anthropics/anthropic-sdk-go v1.84.0
