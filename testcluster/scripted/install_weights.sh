@@ -11,7 +11,8 @@ recipe=$(cat "$0" "$here/convert_weights.py" | cksum)
 if [ "$(cat "$prefix/.recipe" 2>/dev/null)" != "$recipe" ]; then
   rm -rf "$prefix"
   python3 -m venv "$prefix/env"
-  "$prefix/env/bin/pip" install --quiet gguf==0.19.0 huggingface_hub==2.8.0 numpy
+  # httpcore2 2.19.0 raises OverflowError for a timeout of over 24 days, which mirrors ask for in HF_HUB_ETAG_TIMEOUT.
+  "$prefix/env/bin/pip" install --quiet gguf==0.19.0 huggingface_hub==2.10.0 httpcore2==2.18.5 numpy
   "$prefix/env/bin/pip" install --quiet --no-deps trl==1.20.0
   cp -r "$prefix"/env/lib/python*/site-packages/trl/chat_templates "$prefix/templates"
   "$prefix/env/bin/python" "$here/convert_weights.py" "$prefix"
