@@ -21,7 +21,7 @@ import (
 	"github.com/hastate/hastate/internal/testutil/memdir"
 )
 
-var litellmDir = flag.String("litellm", "", "the directory with LiteLLM's packages, for TestRecipes")
+var litellmDir = flag.String("litellm", "", "Python environment with LiteLLM, for TestRecipes")
 
 // recipeBlock matches a code block, and the name of a file if "as `NAME`:" comes before it.
 var recipeBlock = regexp.MustCompile("(?ms)(?:as `([^`\n]+)`:\n\n)?^```(\\w+)\n(.*?)^```$")
@@ -237,10 +237,9 @@ func litellmPrerequisites(t *testing.T) []string {
 	// The variables keep it from downloading its tables.
 	program := "#!/bin/sh\n" +
 		"export LITELLM_LOCAL_MODEL_COST_MAP=True LITELLM_LOCAL_ANTHROPIC_BETA_HEADERS=True\n" +
-		`PYTHONPATH=/opt/litellm exec /opt/venv/bin/python /opt/litellm/bin/litellm "$@"`
+		`exec /opt/litellm/bin/python /opt/litellm/bin/litellm "$@"`
 	return []string{
 		prefixOf(t, *llamaServerPath) + ":/opt/llama.cpp",
-		pythonPrefix(t) + ":/opt/venv",
 		*litellmDir + ":/opt/litellm",
 		shareFile(t, dir, "litellm", []byte(program)) + ":/usr/local/bin/litellm",
 		shareFile(t, dir, "model.gguf", gguf.Small(1)) + ":/srv/model.gguf",

@@ -2,9 +2,9 @@
 # SPDX-License-Identifier: Apache-2.0
 # install.sh python|stateful|litellm|speech: prints a directory for the tests, and creates it in bin/ first if necessary.
 #
-# python is an environment with MLServer, FastAPI and the clients. It needs Python 3.11 or later.
+# python is an environment with MLServer, FastAPI and the clients.
 # stateful is one with Gradio, the MCP SDK and Playwright.
-# litellm has its packages, for the Python of python/scripts/environment.sh.
+# litellm is one with the LiteLLM proxy.
 # speech has whisper-tiny from Hugging Face in model.bin, and a spoken sentence in speech.wav. It needs flite.
 set -euo pipefail
 part=${1:-}
@@ -12,27 +12,24 @@ here=$(cd "$(dirname "$0")" && pwd)
 prefix=$(cd "$here/../.." && pwd)/bin/workloads-$part
 
 case $part in
-python) recipe=$(cksum <"$here/requirements.txt") ;;
-stateful) recipe=$(cksum <"$here/stateful-requirements.txt") ;;
-litellm) recipe=$(cksum <"$here/litellm-requirements.txt") ;;
+python) recipe=$(cat "$0" "$here/requirements.txt" | cksum) ;;
+stateful | litellm) recipe=$(cat "$0" "$here/$part-requirements.txt" | cksum) ;;
 speech) recipe=$(cat "$0" "$here/convert_whisper.py" | cksum) ;;
 *) echo "usage: install.sh python|stateful|litellm|speech" >&2; exit 2 ;;
 esac
 
-install_requirements() {
-  python3 -m venv "$prefix"
-  "$prefix/bin/pip" install --quiet --disable-pip-version-check uv
-  "$prefix/bin/uv" pip install --quiet --system-certs --no-cache --no-deps --python "$prefix/bin/python" -r "$here/$1"
+install_requirements() { # install_requirements PYTHON_VERSION FILE
+  "$here/../../scripts/python-prefix.sh" "$1" "$prefix"
+  "$prefix/bin/pip" install --quiet --disable-pip-version-check --root-user-action ignore uv
+  "$prefix/bin/uv" pip install --quiet --system-certs --no-cache --no-deps --python "$prefix/bin/python" -r "$here/$2"
 }
 
-install_python() { install_requirements requirements.txt; }
+# Each has the newest Python that its server supports.
+install_python() { install_requirements 3.12 requirements.txt; }
 
-install_stateful() { install_requirements stateful-requirements.txt; }
+install_stateful() { install_requirements 3.15 stateful-requirements.txt; }
 
-install_litellm() {
-  "$("$here/../../python/scripts/environment.sh")" -m pip install --quiet --disable-pip-version-check --root-user-action ignore \
-    --no-deps --target "$prefix" -r "$here/litellm-requirements.txt"
-}
+install_litellm() { install_requirements 3.14 litellm-requirements.txt; }
 
 install_speech() {
   command -v flite >/dev/null || { echo "flite is missing: install Debian's package of that name"; exit 1; }
