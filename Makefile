@@ -73,8 +73,9 @@ test-alerts: ## real Prometheus on a fleet behind an application gate: alerts fi
 
 .PHONY: test-triton
 TRITON_ENV ?= $(CURDIR)/bin/triton-0.7.0
+# Triton's NumPy 1 has wheels up to Python 3.12.
 test-triton: ## NVIDIA's HTTP and gRPC clients through the gates to real Triton servers from PyPI; TRITON_ENV=/DIRECTORY
-	@[ -e '$(TRITON_ENV)/complete' ] || { python3 -m venv '$(TRITON_ENV)' && '$(TRITON_ENV)/bin/pip' install -q nvidia-pytriton==0.7.0 && \
+	@[ -e '$(TRITON_ENV)/complete' ] || { scripts/python-prefix.sh 3.12 '$(abspath $(TRITON_ENV))' && '$(TRITON_ENV)/bin/pip' install -q nvidia-pytriton==0.7.0 && \
 		'$(TRITON_ENV)/bin/python' testcluster/process/testdata/triton/serve.py --install && touch '$(TRITON_ENV)/complete'; }
 	go test -count=1 -tags process -timeout 10m -run '^TestTriton$$' -v ./testcluster/process -args -triton-env '$(TRITON_ENV)'
 
