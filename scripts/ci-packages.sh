@@ -1,7 +1,6 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
-# ci-packages.sh [release]: installs the programs that .ci/run needs and does not find: from Debian, as root or with sudo, and
-# Node.js from conda-forge into bin/nodejs, because Debian's is too old for the linter.
+# ci-packages.sh [release]: installs the programs that .ci/run needs and does not find: from Debian, as root or with sudo.
 set -eu
 cd "$(dirname "$0")/.."
 
@@ -23,10 +22,4 @@ if [ -n "$missing" ]; then
   $sudo apt-get update -qq
   # shellcheck disable=SC2086 # one argument each
   $sudo env DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends $missing fonts-dejavu-core
-fi
-
-if ! command -v npm >/dev/null || ! node -e 'process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)'; then
-  command -v micromamba >/dev/null || { echo "Node.js 20 or later is missing: install it, or micromamba" >&2; exit 1; }
-  MAMBA_ROOT_PREFIX=$(pwd)/bin/mamba micromamba create --quiet --yes --prefix "$(pwd)/bin/nodejs" \
-    --override-channels --channel conda-forge 'nodejs>=22'
 fi

@@ -2,15 +2,9 @@
 # The Makefile's targets for the tests with real SDKs.
 
 CLIENTS := testcluster/clients
-.PHONY: test-clients test-keep-alives lint-clients bench-survival nodejs
-test-clients lint-clients bench-survival: export PATH := $(TOOLS)/nodejs/bin:$(PATH)
+.PHONY: test-clients test-keep-alives lint-clients bench-survival
 
-# The SDKs need Node.js 22.
-nodejs:
-	@node -e 'process.exit(parseInt(process.versions.node) < 22 ? 1 : 0)' 2>/dev/null || \
-		MAMBA_ROOT_PREFIX=$(TOOLS)/mamba micromamba create --quiet --yes --prefix $(TOOLS)/nodejs --override-channels --channel conda-forge 'nodejs>=22'
-
-$(CLIENTS)/node_modules/.package-lock.json: $(CLIENTS)/package-lock.json | nodejs
+$(CLIENTS)/node_modules/.package-lock.json: $(CLIENTS)/package-lock.json
 	cd $(CLIENTS) && npm ci --ignore-scripts --no-audit --no-fund
 
 lint-clients: $(CLIENTS)/node_modules/.package-lock.json ## eslint on the SDK tests
@@ -35,21 +29,18 @@ bench-survival: $(CLIENTS)/node_modules/.package-lock.json $(ROUTERS)/complete #
 		-llama-server "$$llama" -vllm-env "$$vllm" -chart bin/survival.svg $(ARGS)
 
 .PHONY: test-agents bench-conversations
-AGENTS_PYTHON ?= $(TOOLS)/python-agents/bin/python
+bin/python-agents/.installed: $(CLIENTS)/clients.mk
+	python3 -m venv --clear $(@D) && $(@D)/bin/pip install --quiet openai-agents==0.30.0 grpcio protobuf pytest && touch $@
 
-$(TOOLS)/python-agents/bin/python:
-	MAMBA_ROOT_PREFIX=$(TOOLS)/mamba micromamba create --quiet --yes --prefix $(TOOLS)/python-agents --override-channels --channel conda-forge \
-		openai-agents=0.10.5 grpcio protobuf pytest
-
-test-agents: $(AGENTS_PYTHON) ## the Python OpenAI Agents SDK converses while the host of a real llama-server is killed five times
+test-agents: $(if $(AGENTS_PYTHON),,bin/python-agents/.installed) ## the Python OpenAI Agents SDK converses while the host of a real llama-server is killed five times
 	@llama='$(LLAMA_SERVER)'; llama=$${llama:-$$(scripts/model-server.sh llama-server)} && \
-		go test -count=1 -tags process -run '^TestAgentConversations$$' -v ./testcluster/process -args -agents-python '$(AGENTS_PYTHON)' -llama-server "$$llama"
+		go test -count=1 -tags process -run '^TestAgentConversations$$' -v ./testcluster/process \
+		-args -agents-python '$(or $(AGENTS_PYTHON),$(TOOLS)/python-agents/bin/python)' -llama-server "$$llama"
 
 bench-conversations: ## 200 conversations grow to 2 MB each: append latency, memory, and no lost lease
 	go test -count=1 -tags process -run '^TestConversationLoad$$' -v ./testcluster/process -args -conversations 200
 
 .PHONY: test-follow
-test-follow: export PATH := $(TOOLS)/nodejs/bin:$(PATH)
 
 $(TOOLS)/grpcurl-1.9.3/bin/grpcurl:
 	MAMBA_ROOT_PREFIX=$(TOOLS)/mamba micromamba create --quiet --yes --prefix $(TOOLS)/grpcurl-1.9.3 --override-channels --channel conda-forge grpcurl=1.9.3

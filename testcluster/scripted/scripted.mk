@@ -3,7 +3,6 @@
 
 SCRIPTED := testcluster/scripted
 .PHONY: test-vllm test-sglang test-applications test-weights test-weights-sample lint-scripted
-test-vllm test-sglang test-applications: export PATH := $(TOOLS)/nodejs/bin:$(PATH)
 
 # The tests build these programs in a network namespace, where no module can be downloaded.
 ISOLATED_TEST = go list -deps ./cmd/... ./examples/fakeengine >/dev/null && \
@@ -28,9 +27,8 @@ test-parsers: ## the commands that hactl init writes, in the argument parsers of
 			-args -vllm-env "$$vllm" -sglang-env "$$sglang" -old-parsers "$(OLD_PARSERS)"
 
 APPLICATIONS := testcluster/applications
-# The lock file lacks some optional packages for other platforms, which npm ci refuses.
-$(APPLICATIONS)/node_modules/.package-lock.json: $(APPLICATIONS)/package-lock.json | nodejs
-	cd $(APPLICATIONS) && npm install --no-save --ignore-scripts --no-audit --no-fund
+$(APPLICATIONS)/node_modules/.package-lock.json: $(APPLICATIONS)/package-lock.json
+	cd $(APPLICATIONS) && npm ci --ignore-scripts --no-audit --no-fund
 
 test-applications: $(APPLICATIONS)/node_modules/.package-lock.json ## Claude Code, Codex, opencode and Qwen Code while llama.cpp or vLLM is killed: tables; RUN=vllm/slow
 	@llama='$(LLAMA_SERVER)'; llama=$${llama:-$$(scripts/model-server.sh llama-server)} && env=$$($(call server_env,vllm,$(VLLM_ENV))) && \

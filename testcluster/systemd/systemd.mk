@@ -7,7 +7,6 @@ PACKAGE = GORELEASER=$(TOOLS)/goreleaser testcluster/systemd/package.sh
 PRODUCTION_TEST = go test -count=1 -tags process -timeout 3h -v ./testcluster/process
 PRODUCTION_ARGS = -args -host-image '$(abspath $(HOST_IMAGE))' -package $(TOOLS)/hastate.deb -previous-package $(PREVIOUS_PACKAGE)
 .PHONY: host-image production-package test-production test-production-quick test-apply test-apply-spare test-across test-team test-recipes
-test-production: export PATH := $(TOOLS)/nodejs/bin:$(PATH)
 
 host-image:
 	@[ -d '$(HOST_IMAGE)' ] || command -v mmdebstrap >/dev/null || scripts/ci-packages.sh
