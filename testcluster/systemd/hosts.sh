@@ -20,7 +20,7 @@ shift
 build_image() {
   local packages=systemd,systemd-sysv,dbus,keepalived,curl,sudo,iproute2,procps,openssh-server,openssh-client
   packages+=,libsqlite3-0,libreadline8,libnuma1,libgomp1 # for the Python of vLLM
-  packages+=,libatomic1                                   # for Node.js
+  packages+=,libatomic1 # for Node.js
   packages+=${PACKAGES:+,$PACKAGES}
   rm -rf "$IMAGE.new"
   unshare --mount --pid --fork --mount-proc mmdebstrap --quiet --variant=apt --include="$packages" \
