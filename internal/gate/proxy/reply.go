@@ -13,6 +13,7 @@ import (
 
 	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/base/tasks"
+	"github.com/hastate/hastate/internal/gate/downstream"
 	"github.com/hastate/hastate/internal/gate/protocol"
 )
 
@@ -99,6 +100,9 @@ func (w *reply) WriteHeader(code int) {
 		header.Set("Connection", "close")
 	}
 	w.ResponseWriter.WriteHeader(code)
+	if w.closing && call.Upload.Expects {
+		downstream.ForgetExpect(w.ResponseWriter)
+	}
 }
 
 // unsafeToReuse reports whether the next request on the connection could be misread.

@@ -131,7 +131,7 @@ func (g *Gate) proxyRequest(call *request, r *http.Request) {
 	if call.target.search != nil {
 		proxy = call.target.search.screening(*proxy)
 	}
-	proxy.ServeHTTP(call.reply, r)
+	proxy.ServeHTTP(call.reply, lendBody(r))
 }
 
 // RoundTrip is the transport of the gate's reverse proxy, and is not meant for other callers.

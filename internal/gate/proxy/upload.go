@@ -9,6 +9,7 @@ import (
 	"net/http/httptrace"
 	"net/textproto"
 	"os"
+	"sync/atomic"
 	"time"
 
 	"github.com/hastate/hastate/internal/base/sockets"
@@ -99,4 +100,35 @@ func (u *upload) readWithTimeout(p []byte) (int, error) {
 		return n, os.ErrDeadlineExceeded
 	}
 	return n, err
+}
+
+// lentBody is a request's body as the reverse proxy gets it. The proxy closes it before it returns.
+// Closing net/http's own would wait for the rest of the upload, and so delay an early response.
+type lentBody struct {
+	source io.Reader
+	closed atomic.Bool
+}
+
+// lendBody returns the request with a lentBody.
+func lendBody(r *http.Request) *http.Request {
+	if r.ContentLength == 0 || r.Body == nil {
+		return r
+	}
+	lent := *r
+	lent.Body = &lentBody{source: r.Body}
+	return &lent
+}
+
+// Read implements io.Reader.
+func (b *lentBody) Read(p []byte) (int, error) {
+	if b.closed.Load() {
+		return 0, http.ErrBodyReadAfterClose
+	}
+	return b.source.Read(p)
+}
+
+// Close implements io.Closer.
+func (b *lentBody) Close() error {
+	b.closed.Store(true)
+	return nil
 }
