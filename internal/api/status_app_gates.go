@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/hastate/hastate/internal/observe/headline"
+	"github.com/hastate/hastate/internal/api/appgate"
 	"github.com/hastate/hastate/internal/state/feature"
 	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -81,7 +81,7 @@ func silentGates(reporting, former []*pb.AppGateStatus) (silent []*pb.AppGateSta
 
 		// A gate that has the same name, but ran beside this one, is no replacement.
 		replaces := func(other *pb.AppGateStatus) bool {
-			return !isSame(other) && other.GetName() == gate.GetName() && headline.StartedAfter(other, gate)
+			return !isSame(other) && other.GetName() == gate.GetName() && appgate.StartedAfter(other, gate)
 		}
 		restarted := slices.ContainsFunc(reporting, replaces) || slices.ContainsFunc(former, replaces)
 

@@ -89,3 +89,14 @@ func (s *Server) reports(include func(report) bool) (list []*pb.AppGateStatus) {
 	}
 	return list
 }
+
+// uptimeMarginMillis allows for a gate that starts just before the last report of the one that it
+// replaces, and for the interval of the reports.
+const uptimeMarginMillis = 4000
+
+// StartedAfter reports whether an application gate started only when a former one sent its last report.
+func StartedAfter(gate, former *pb.AppGateStatus) bool {
+	startedAgo := gate.GetReportedAgoMs() + gate.GetUptimeMs()
+	return gate.GetReportedAgoMs() < former.GetReportedAgoMs() &&
+		startedAgo <= former.GetReportedAgoMs()+uptimeMarginMillis
+}

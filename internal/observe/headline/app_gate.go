@@ -5,19 +5,9 @@ package headline
 import (
 	"slices"
 
+	"github.com/hastate/hastate/internal/api/appgate"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
-
-// uptimeMarginMillis allows for a gate that starts just before the last report of the one that it
-// replaces, and for the interval of the reports.
-const uptimeMarginMillis = 4000
-
-// StartedAfter reports whether an application gate started only when a former one sent its last report.
-func StartedAfter(gate, former *pb.AppGateStatus) bool {
-	startedAgo := gate.GetReportedAgoMs() + gate.GetUptimeMs()
-	return gate.GetReportedAgoMs() < former.GetReportedAgoMs() &&
-		startedAgo <= former.GetReportedAgoMs()+uptimeMarginMillis
-}
 
 // silentGateOf returns a silent application gate that had requests for a group, or nil.
 func silentGateOf(group string, st *pb.StatusResponse) *pb.AppGateStatus {
@@ -35,7 +25,7 @@ func silentGateOf(group string, st *pb.StatusResponse) *pb.AppGateStatus {
 func unreplacedGates(st *pb.StatusResponse) []*pb.AppGateStatus {
 	return slices.DeleteFunc(slices.Clone(st.GetSilentAppGates()), func(silent *pb.AppGateStatus) bool {
 		return slices.ContainsFunc(st.GetAppGates(), func(other *pb.AppGateStatus) bool {
-			return other.GetCertificateId() == silent.GetCertificateId() && StartedAfter(other, silent)
+			return other.GetCertificateId() == silent.GetCertificateId() && appgate.StartedAfter(other, silent)
 		})
 	})
 }
