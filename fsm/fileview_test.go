@@ -211,6 +211,10 @@ func TestTheFileIsNotInMemory(t *testing.T) {
 	if n := residentKiB(t, path); n > 512 {
 		t.Errorf("after a start: %d KiB", n)
 	}
+
+	// The first flush replaces the mapping, and the old one is closed only later.
+	must(t, m, put("g", "first", "v"))
+	flush(t, m)
 	listed(t, m)
 	if n := residentKiB(t, path); n < sessions {
 		t.Fatalf("%d KiB were read: it shows nothing", n)
