@@ -91,8 +91,7 @@ func (c *Client) follow(
 			}
 		}
 		cancel(nil)
-		var stop stopError
-		if errors.As(err, &stop) {
+		if stop, ok := errors.AsType[stopError](err); ok {
 			return stop.error
 		}
 		if endsNow(ctx, err) {

@@ -336,8 +336,7 @@ func TestSessions_ClientExpired(t *testing.T) {
 			return apply(), false
 		}})
 		_, err := s.Put(t.Context(), put("b"))
-		var unknown *hastate.OutcomeUnknownError
-		if !errors.As(err, &unknown) {
+		if _, ok := errors.AsType[*hastate.OutcomeUnknownError](err); !ok {
 			t.Errorf("got %v", err)
 		}
 		if _, err := s.Put(t.Context(), put("c")); err != nil {

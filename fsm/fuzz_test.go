@@ -30,9 +30,11 @@ type mapKV struct {
 
 func newMapKV() mapKV { return mapKV{map[recordKey]proto.Message{}, newIndex()} }
 
-func (m mapKV) Get(t state.Table, key string) proto.Message      { return m.records[recordKey{t, key}] }
+func (m mapKV) Get(t state.Table, key string) proto.Message { return m.records[recordKey{t, key}] }
+
 func (m mapKV) Put(t state.Table, key string, rec proto.Message) { m.records[recordKey{t, key}] = rec }
-func (m mapKV) Delete(t state.Table, key string)                 { delete(m.records, recordKey{t, key}) }
+
+func (m mapKV) Delete(t state.Table, key string) { delete(m.records, recordKey{t, key}) }
 
 func (m mapKV) FindSession(key string) (n uint32, revision, created uint64) {
 	return m.index.lookup(key)

@@ -313,8 +313,7 @@ func (n *Node) Run(ctx context.Context) error {
 	case cause = <-fatal:
 	case cause = <-n.halt:
 	}
-	var stalled *StalledError
-	if errors.As(cause, &stalled) {
+	if _, ok := errors.AsType[*StalledError](cause); ok {
 		n.fence(context.WithoutCancel(ctx))
 		return cause // what hangs cannot be waited for
 	}

@@ -95,8 +95,7 @@ func inWords(command string, err error) string {
 	if auth.Denied(err) {
 		text = strings.Replace(text, "rpc error: code = PermissionDenied desc = ", "", 1)
 	}
-	var limit *hastate.LimitError
-	if errors.As(err, &limit) {
+	if limit, ok := errors.AsType[*hastate.LimitError](err); ok {
 		text = strings.Replace(text, limit.Error(), limitInWords(limit), 1)
 	}
 	var conflict *hastate.ConflictError

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
@@ -64,7 +63,7 @@ within the last minute.`,
 				return err
 			}
 			req.Group = group
-			req.IfEpoch = proto.Uint64(g.GetEpoch())
+			req.IfEpoch = new(g.GetEpoch())
 			return a.failover(cmd, req, moveTimeout+wakeTime(typed.GetInstances(), group))
 		}),
 	}

@@ -123,9 +123,8 @@ func (a *app) saveSnapshot(cmd *cobra.Command, path string, local bool) error {
 	})
 	if errors.Is(err, hastate.ErrOutcomeUnknown) {
 		// Nothing was to be changed, so nothing is unknown.
-		var unknown *hastate.OutcomeUnknownError
 		text := err.Error()
-		if errors.As(err, &unknown) {
+		if unknown, ok := errors.AsType[*hastate.OutcomeUnknownError](err); ok {
 			text = unknown.Reason
 		}
 		if size == 0 {

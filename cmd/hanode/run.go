@@ -211,8 +211,7 @@ func runNode(ctx context.Context, o config.Options, stdout, stderr io.Writer) er
 	if err == nil && errors.Is(context.Cause(running), node.ErrReload) {
 		return errors.Join(faults.Close(), r.Replace(ctx, n))
 	}
-	var stalled *node.StalledError
-	if errors.As(err, &stalled) {
+	if _, ok := errors.AsType[*node.StalledError](err); ok {
 		// Close would wait for the call that hangs.
 		return errors.Join(err, faults.Close())
 	}

@@ -46,9 +46,8 @@ func DecodeYAML(data []byte, out any) error {
 		return syntaxError(data, err)
 	}
 	// This pass finds duplicate keys, alias cycles and alias bombs, so the walk need not.
-	var duplicates *yaml.TypeError
 	err = doc.Decode(new(any))
-	if errors.As(err, &duplicates) {
+	if duplicates, ok := errors.AsType[*yaml.TypeError](err); ok {
 		return joinLine(duplicates.Errors)
 	}
 	if err != nil {

@@ -91,6 +91,7 @@ func (l *library) recorded(of ...string) []string {
 
 func (l *library) Accept(_ string, _ hclog.Level, msg string, _ ...any) { l.record(msg) }
 func (l *library) SetHeartbeatHandler(func(raft.RPC))                   { l.record("SetHeartbeatHandler") }
+
 func (l *library) Restore(io.ReadCloser) error {
 	l.record("Restore")
 	return nil

@@ -63,5 +63,6 @@ func (d *disconnects) HandleConn(_ context.Context, event stats.ConnStats) {
 }
 
 func (*disconnects) TagConn(ctx context.Context, _ *stats.ConnTagInfo) context.Context { return ctx }
-func (*disconnects) TagRPC(ctx context.Context, _ *stats.RPCTagInfo) context.Context   { return ctx }
-func (*disconnects) HandleRPC(context.Context, stats.RPCStats)                         {}
+
+func (*disconnects) TagRPC(ctx context.Context, _ *stats.RPCTagInfo) context.Context { return ctx }
+func (*disconnects) HandleRPC(context.Context, stats.RPCStats)                       {}

@@ -137,8 +137,7 @@ func (e *commandError) Error() string {
 
 // exitCode returns the code of a commandError, and 0 for any other error.
 func exitCode(err error) int {
-	var failed *commandError
-	if errors.As(err, &failed) {
+	if failed, ok := errors.AsType[*commandError](err); ok {
 		return failed.code
 	}
 	return 0

@@ -9,8 +9,6 @@ import (
 	"math"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -98,7 +96,7 @@ func totals(up uint64, causes []*pb.CauseTotal, periodMs int64) *pb.Availability
 	t.UpMs = min(up, rest)
 	t.UnknownMs = rest - t.UpMs
 	if t.UpMs+down > 0 {
-		t.AvailabilityPercent = proto.Float64(100 * float64(t.UpMs) / float64(t.UpMs+down))
+		t.AvailabilityPercent = new(100 * float64(t.UpMs) / float64(t.UpMs+down))
 	}
 	return t
 }

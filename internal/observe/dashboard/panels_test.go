@@ -133,7 +133,7 @@ func TestAvailabilityDay(t *testing.T) {
 			"50%",
 		},
 		{
-			&pb.AvailabilityTotals{UpMs: 1e8, UnplannedDownMs: 1, AvailabilityPercent: proto.Float64(99.999999)},
+			&pb.AvailabilityTotals{UpMs: 1e8, UnplannedDownMs: 1, AvailabilityPercent: new(99.999999)},
 			warning,
 			100,
 			"99.999%",
@@ -267,7 +267,7 @@ func TestStatus_ShowsUnservedRequestsByKey(t *testing.T) {
 
 func TestAvailability_OfABalancedGroupIsThePools(t *testing.T) {
 	shows(t, "availability", newAvailabilityView(&pb.GetAvailabilityResponse{
-		Totals: &pb.AvailabilityTotals{UnplannedDownMs: 4100, AvailabilityPercent: proto.Float64(98.6)},
+		Totals: &pb.AvailabilityTotals{UnplannedDownMs: 4100, AvailabilityPercent: new(98.6)},
 		Pool:   &pb.PoolAvailability{Totals: &pb.AvailabilityTotals{AvailabilityPercent: proto.Float64(100)}},
 	}), "100% Downtime: 0 ms unplanned")
 }

@@ -83,8 +83,7 @@ func (l *loop) sendPromote(ctx context.Context, act actPromote, promotion Promot
 		return model, err
 	}
 	cause := hastate.Reason(err)
-	var unknown *hastate.OutcomeUnknownError
-	if errors.As(err, &unknown) {
+	if unknown, ok := errors.AsType[*hastate.OutcomeUnknownError](err); ok {
 		cause = unknown.Reason // without the advice to retry, which is for clients
 	}
 	return nil, fmt.Errorf("it took longer than %v: allow more with 'hactl group set %s --promote-timeout %v': %s",

@@ -35,7 +35,11 @@ var patches = []patch{
 	{"internal/runtime/maps/runtime.go", "bootstrapRand runtime.bootstrapRand", "bootstrapRand runtime.seededRand"},
 	{"runtime/rand.go", "maps_rand() uint64 {\n\treturn rand()", "maps_rand() uint64 { return seededOffset()"},
 	{"internal/runtime/maps/*.go", "typ.Hasher(", "seededHash(typ, "},
-	{"internal/runtime/maps/*.go", "hash = memHash", "hash = seededHash(typ, abi.NoEscape(unsafe.Pointer(&key)), 0) //"},
+	{
+		"internal/runtime/maps/*.go",
+		"hash = memHash",
+		"hash = seededHash(typ, abi.NoEscape(unsafe.Pointer(&key)), 0) //",
+	},
 	{"internal/runtime/maps/table.go", "maxTableCapacity = 1024", "maxTableCapacity = 32768"},
 	{"internal/sync/hashtriemap.go", "= mapType.Hasher", "= func(unsafe.Pointer, uintptr) uintptr { return 0 }"},
 

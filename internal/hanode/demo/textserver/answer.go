@@ -224,8 +224,7 @@ func gather(first string, in <-chan string) []string {
 
 // refused ends the lease if the cluster says that it is over.
 func (a *answer) refused(err error) error {
-	var fenced *hastate.FencedError
-	if errors.As(err, &fenced) {
+	if fenced, ok := errors.AsType[*hastate.FencedError](err); ok {
 		a.s.log.Warn("textserver: fenced by the cluster", "epoch", a.lease.Epoch(), "newest", fenced.NewestEpoch)
 		a.lease.Resign(err)
 		return a.lease.Check()

@@ -282,8 +282,7 @@ func (s *Server) serveChat(w http.ResponseWriter, r *http.Request) {
 
 // refusalOf says what an error means to a client.
 func refusalOf(err error) *refusal {
-	var r *refusal
-	if errors.As(err, &r) {
+	if r, ok := errors.AsType[*refusal](err); ok {
 		return r
 	}
 	for _, known := range []struct {
