@@ -180,6 +180,8 @@ linters:
         text: gjson.Valid
       - path: internal/testutil/statetest/
         linters: [revive] # test helpers
+      - linters: [staticcheck] # fleets have X25519 keys for their backups, and every version of age reads those
+        text: "SA1019: filippo.io/age.*X25519"
       - path: main\.go
         linters: [forbidigo]
         text: os.Exit
