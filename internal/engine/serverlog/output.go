@@ -24,7 +24,7 @@ var (
 	// errorText matches the message in a line that reports an error, without a prefix such as the time:
 	// an exception, a Go panic or signal, or a failure of a C program.
 	errorText = regexp.MustCompile(
-		`(?:\w(?:Error|Exception)|\berror|\bpanic|^SIG[A-Z]+): .*|(?:ASSERT\(|Assertion |out of memory).*`)
+		`(?:\w(?:Error|Exception)|\berror(?: \w+)*|\bpanic|^SIG[A-Z]+): .*|(?:ASSERT\(|Assertion |out of memory).*`)
 	// consequence matches vLLM's errors that only refer to an earlier one.
 	consequence = regexp.MustCompile(`root cause above|for the root cause`)
 )
