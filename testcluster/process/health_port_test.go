@@ -11,6 +11,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 func TestHealthPort_QuotesNoServer(t *testing.T) {
@@ -28,7 +30,8 @@ func TestHealthPort_QuotesNoServer(t *testing.T) {
 	hit(t, r.server(t, h), syscall.SIGKILL)
 
 	eventually(t, "status quotes the server", func() error {
-		st, err := h.status(t.Context())
+		request := &pb.StatusRequest{AskOthers: true, WithOutput: true}
+		st, err := pb.NewClusterServiceClient(h.conn).Status(within(t), request)
 		if err != nil || !strings.Contains(st.String(), "patient 4711") {
 			return fmt.Errorf("not yet: %w", err)
 		}
