@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/hastate/hastate/internal/engine/evidence"
 	"github.com/hastate/hastate/internal/gate/balance"
 	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/gate/serverside"
@@ -278,6 +279,25 @@ func TestCrashGuard_AServerThatRestartsAtOnce(t *testing.T) {
 		}
 		failed.Store(false)
 		p.send(t, entry, gatetest.Poison, http.StatusBadRequest, "request_crashes_server", 2)
+	})
+}
+
+// A node kills a server that gives wrong answers, whatever request it has then.
+func TestCrashGuard_ABrokenServerBlamesNoRequest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newCrashingPool(t, func(c *proxy.Config) {
+			c.Instances[0].Status = func() serverside.InstanceStatus {
+				return serverside.InstanceStatus{Suspicion: evidence.Suspicion{Wrong: "one repeated token"}}
+			}
+		})
+		entry := p.witness(t, "w1")
+		for _, n := range p.nodes {
+			n.Server().Work() // as its health checks do
+		}
+		res, text := gatetest.Ask(t, entry, "POST", gatetest.ChatPath, gatetest.Poison, "X-Api-Key", "k1")
+		if res.StatusCode == http.StatusBadRequest || p.crashes.Load() < 2 {
+			t.Errorf("%d %s after %d exits", res.StatusCode, text, p.crashes.Load())
+		}
 	})
 }
 

@@ -41,6 +41,9 @@ type crashes struct {
 	graceUntil time.Time
 	// wasDown is set if the health checks have found the server down since it last got a request.
 	wasDown bool
+	// isBroken is set while it is ejected for errors or wrong answers. Its node may then kill it, and the
+	// requests that came meanwhile are not the cause.
+	isBroken bool
 	// inTurn is the suspect that has started last, until it has ended its turn. It may be nil.
 	inTurn *Visit
 	// startedAt is the earliest time at which that one can have left the server's queue.
@@ -56,7 +59,8 @@ type crashes struct {
 
 // crashFacts is what a visit knows about its part in a crash.
 type crashFacts struct {
-	// counts is set if the server has got the request, and was not known to have just crashed.
+	// counts is set if the server has got the request, and was not known to be broken or to have
+	// just crashed.
 	counts bool
 	// earlier is the request's record at that time.
 	earlier attempts.SuspectRecord
@@ -100,12 +104,13 @@ func (c *crashes) addWaiting(change int) {
 	c.waiting += change
 }
 
-// noteStatus records whether the server is down, and has a queue. The suspect may be in that.
+// noteStatus records whether the server is down or broken, and has a queue. The suspect may be in that.
 func (c *crashes) noteStatus(status InstanceStatus) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
 	c.wasDown = c.wasDown || status.Failed
+	c.isBroken = status.Suspicion.Wrong != "" && !status.Suspicion.Slowed
 	c.showsQueue = status.Steps > 0 && !status.Coarse
 	if status.Queued > 0 && c.whoseTurn(now) != nil {
 		c.startedAt = now
@@ -156,7 +161,7 @@ func (v *Visit) tryStart() bool {
 	state.load.enter(now, v.crash.moved)
 	v.crash.startedAt = now
 	v.crash.running = true
-	v.crash.counts = now.After(state.graceUntil)
+	v.crash.counts = now.After(state.graceUntil) && !state.isBroken
 	v.crash.unfinishedBefore = state.unfinished
 	return true
 }
