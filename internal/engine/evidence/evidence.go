@@ -159,6 +159,8 @@ type Suspicion struct {
 	Canaries uint64
 	// Slowed is set if Wrong is only about its speed.
 	Slowed bool
+	// Garbled is set if Wrong is about the text of its answers.
+	Garbled bool
 	// ShouldYield is set if the server is Stuck, and should give up the role of primary.
 	ShouldYield bool
 	// Wrong says what is wrong with its answers. It is empty unless the server is ejected for that.

@@ -223,6 +223,7 @@ func (t *Tracker) suspicion() evidence.Suspicion {
 		Canaries:   t.canary.passes,
 		PartlyIdle: t.counters.latest.Queued > 0 && t.hasIdleEngine(),
 		Slowed:     t.fault.code == condition.Slow,
+		Garbled:    t.fault.code == condition.WrongAnswers,
 		Wrong:      t.fault.describe(),
 		Failing:    judgeErrors(t.work.Errors),
 		Streaks:    t.work.Streaks,

@@ -287,7 +287,7 @@ func TestCrashGuard_ABrokenServerBlamesNoRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newCrashingPool(t, func(c *proxy.Config) {
 			c.Instances[0].Status = func() serverside.InstanceStatus {
-				return serverside.InstanceStatus{Suspicion: evidence.Suspicion{Wrong: "one repeated token"}}
+				return serverside.InstanceStatus{Suspicion: evidence.Suspicion{Garbled: true}}
 			}
 		})
 		entry := p.witness(t, "w1")
