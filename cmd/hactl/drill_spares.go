@@ -45,7 +45,10 @@ func (a *app) drillSpares(cmd *cobra.Command, group string) error {
 	var failures []error
 	for _, s := range done {
 		if why := s.GetFailure(); why != "" {
-			failures = append(failures, fmt.Errorf("the spare %s does not start: %s", s.GetNodeId(), why))
+			failures = append(failures, adviceError{
+				fmt.Errorf("the spare %s does not start: %s", s.GetNodeId(), why),
+				"see its last lines in hactl history " + group,
+			})
 		}
 	}
 	return errors.Join(append(failures, a.print(&pb.Standbys{Group: group, Spares: done}, func(t table) {

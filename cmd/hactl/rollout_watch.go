@@ -90,7 +90,8 @@ func (a *app) followRollout(ctx context.Context, c *client.Client, group string,
 			return adviceError{
 				fmt.Errorf("%w: the rollout of group %q to %s %s: %s",
 					hastate.ErrPrecondition, group, modelText(r.GetTarget()), how, r.GetReason()),
-				"the group wants " + modelText(r.GetPrevious()) + " again: hactl rollout status " + group,
+				"the group wants " + modelText(r.GetPrevious()) + " again: see hactl rollout status " + group +
+					", and hactl history " + group + " for the last lines of a server that has exited",
 			}
 		}
 		select {

@@ -52,8 +52,11 @@ shift; exec "$@"`
 	}
 
 	load := f.stream("a", 2, 10)
-	if out := hactl(false, "rollout", "start", "a", "m:bad", "--watch"); !strings.Contains(out, "corrupt weights") {
+	if out := hactl(false, "rollout", "start", "a", "m:bad", "--watch"); !strings.Contains(out, "hactl history a") {
 		t.Error(out)
+	}
+	if history := hactl(true, "history", "a"); !strings.Contains(history, "corrupt weights") {
+		t.Error(history)
 	}
 	f.awaitCalm()
 	before := spareStarts("a")

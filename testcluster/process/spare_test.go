@@ -55,8 +55,11 @@ exec "$@"`
 		t.Fatal(err)
 	}
 	r := f.hactl("drill", "b", "--fault", "start-spares")
-	if r.code != 1 || !strings.Contains(r.stderr, "no such device") {
+	if r.code != 1 || !strings.Contains(r.stderr, "hactl history b") {
 		t.Error(r)
+	}
+	if history := f.hactl("history", "b"); !strings.Contains(history.stdout, "no such device") {
+		t.Error(history)
 	}
 	status := f.hactl("status", "-o", "wide").stdout
 	if !strings.Contains(status, "losing "+f.at[1]+" leaves b without a server") ||
