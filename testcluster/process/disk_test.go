@@ -101,6 +101,7 @@ func fullDisk(t *testing.T, leads bool) {
 	l.progress(20)
 	free := fill(t, filepath.Dir(full.dir))
 	eventually(t, "a log write to fail", func() error {
+		fill(t, filepath.Dir(full.dir)) // the node frees its ballast and compacts its log
 		tail := full.node.Tail()
 		if !strings.Contains(tail, "no space left on device") || !strings.Contains(tail, "storage is stalled") {
 			return errors.New(tail)
