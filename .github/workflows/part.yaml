@@ -27,7 +27,10 @@ jobs:
           fetch-depth: 0 # the compatibility checks build the last release
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: apt-get update -qq && apt-get install -qq -y python3-venv
+      - run: apt-get update -qq && apt-get install -qq -y python3-venv libatomic1
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
