@@ -5,6 +5,7 @@ version: "2"
 run:
   timeout: 60m # CI lints at the lowest priority, beside the process tests
   tests: true
+  allow-parallel-runners: true # release parts that lint can run at once
 
 linters:
   default: none
