@@ -22,6 +22,7 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/state/feature"
 	"github.com/hastate/hastate/internal/storage/datadir"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/snapshot"
 )
 
@@ -38,8 +39,10 @@ type Config struct {
 	NotLeader func() error
 	// CheckVoters, if set, refuses a state of a size for which a voter has no room.
 	CheckVoters func(size int64) error
-	Clock       clock.Clock
-	Logger      *slog.Logger
+	// Propose puts a command into the log.
+	Propose func(context.Context, *pb.Command) (*pb.Result, error)
+	Clock   clock.Clock
+	Logger  *slog.Logger
 }
 
 // Archives saves and restores the whole state.
@@ -139,18 +142,32 @@ func (a *Archives) Restore(ctx context.Context, r io.Reader) (records uint64, er
 	if err := ctx.Err(); err != nil { // nobody waits for it any more
 		return 0, fmt.Errorf("restore: nothing was changed: %w", err)
 	}
-	archive := &begun{Reader: f}
-	if err := a.Raft.Restore(
-		snapshot.RestoreMeta(info, a.Dir.State.ClusterID(), time.Now()),
-		archive,
-		restoreTimeout,
-	); err != nil {
-		return 0, a.notRestored(err, archive.read.Load())
+	if err := a.replaceState(ctx, f, info); err != nil {
+		return 0, err
 	}
 	if a.Restored != nil {
 		a.Restored()
 	}
 	return uint64(a.Dir.State.Records()), nil //nolint:gosec // a count
+}
+
+// replaceState gives a verified archive to Raft, and keeps the fleet's records.
+func (a *Archives) replaceState(ctx context.Context, r io.Reader, info snapshot.Info) error {
+	fleetRecords, err := a.fleetRecords()
+	if err != nil {
+		return fmt.Errorf("restore: nothing was changed: %w", err)
+	}
+	archive := &begun{Reader: r}
+	meta := snapshot.RestoreMeta(info, a.Dir.State.ClusterID(), time.Now())
+	if err := a.Raft.Restore(meta, archive, restoreTimeout); err != nil {
+		return a.notRestored(err, archive.read.Load())
+	}
+	if err := a.writeBack(ctx, fleetRecords); err != nil {
+		// This error must not make a client repeat the restore, which would not bring the records back.
+		return fmt.Errorf("%w: the backup is restored, but the cluster's records of the hosts may be the backup's (%s): "+
+			"run 'hactl apply --overwrite' with the current fleet.yaml", hastate.ErrPrecondition, hastate.Reason(err))
+	}
+	return nil
 }
 
 // notRestored is what came of a restore that Raft has given up. It replaces the state of the leader

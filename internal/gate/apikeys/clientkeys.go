@@ -24,7 +24,7 @@ import (
 // Each record is an ordinary session. Its ID has the key's hash, and
 // its value is the key's name.
 
-const currentPrefix, removedPrefix = "key/", "removed-key/"
+const currentPrefix, removedPrefix = "key/", auth.RemovedKeyPrefix
 
 // ErrRemoved is matched by the error about a removed key that is listed again.
 var ErrRemoved = errors.New("was removed earlier")

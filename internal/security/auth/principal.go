@@ -134,6 +134,9 @@ const FleetGroup = "hastate-fleet"
 // ApplyPrefix begins the ID of a session in FleetGroup whose write goes into the audit trail.
 const ApplyPrefix = "apply/"
 
+// RemovedKeyPrefix begins the ID of a session in FleetGroup that marks a client key as removed.
+const RemovedKeyPrefix = "removed-key/"
+
 // InGroup reports whether the principal's group limit, if it has one, includes group. An App may
 // use StoredResponses and FleetGroup only if its certificate names them.
 func (p Principal) InGroup(group string) bool {
