@@ -5,7 +5,6 @@
 package install
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -15,6 +14,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -444,12 +444,22 @@ func changesVersion(before, after []byte) bool {
 // changesUnit reports whether a new content of a drop-in needs a restart. The host's own node, which has
 // the clients' port, does not restart only to lose the access that its model server has needed.
 func changesUnit(path string, before, after []byte) bool {
+	had := processSettings(before)
+	wants := processSettings(after)
 	if filepath.Dir(path) != HostUnit.dropInDir() {
-		return !bytes.Equal(before, after)
+		return !slices.Equal(had, wants)
 	}
-	had := strings.Split(string(before), "\n")
-	return slices.ContainsFunc(strings.Split(string(after), "\n"), func(line string) bool {
-		return line != "" && !slices.Contains(had, line)
+	return slices.ContainsFunc(wants, func(line string) bool { return !slices.Contains(had, line) })
+}
+
+// mountDependency matches a line that only orders the next start of a unit after a mount.
+var mountDependency = regexp.MustCompile(`^(Wants|After)=\S+\.mount$`)
+
+// processSettings returns the lines of a drop-in that a running process does not get without a restart.
+func processSettings(dropIn []byte) []string {
+	return slices.DeleteFunc(strings.Split(string(dropIn), "\n"), func(line string) bool {
+		isHeading := line == dropInHeader || strings.HasPrefix(line, "[")
+		return line == "" || isHeading || mountDependency.MatchString(line)
 	})
 }
 
@@ -459,17 +469,13 @@ func writeFiles(files map[string]*hostFile) (restart map[string]bool, err error)
 	restart = map[string]bool{}
 	for path, file := range files {
 		old, _ := os.ReadFile(path)
-		if data := cmp.Or(
-			file,
-			&hostFile{},
-		).Data; strings.HasPrefix(path, unitDir+"/") &&
-			changesUnit(path, old, data) {
+		data := cmp.Or(file, &hostFile{}).Data
+		switch {
+		case strings.HasPrefix(path, unitDir+"/") && changesUnit(path, old, data):
 			restart[filepath.Dir(path)] = true
-		} else if path == HostUnit.configFile() &&
-			rebinds(old, data) {
+		case path == HostUnit.configFile() && rebinds(old, data):
 			restart[HostUnit.dropInDir()] = true
-		} else if filepath.Base(path) == provision.ConfigFile &&
-			changesVersion(old, data) {
+		case filepath.Base(path) == provision.ConfigFile && changesVersion(old, data):
 			unit := Unit(strings.Trim(strings.TrimPrefix(filepath.Dir(path), configDir), "/"))
 			restart[unit.dropInDir()] = true
 		}

@@ -32,6 +32,8 @@ const (
 	backupGroup, backupGID = "hanode-backup", 60917
 )
 
+const dropInHeader = "# Written by `hanode install`."
+
 // addDropIns opens the sandbox for the GPUs, and for the directories that the node and its server
 // write to.
 func (in *installation) addDropIns(stderr io.Writer) error {
@@ -79,9 +81,9 @@ func (in *installation) addDropIns(stderr io.Writer) error {
 	if len(dependencies) > 0 {
 		dependencies = append([]string{"[Unit]"}, slices.Compact(dependencies)...)
 	}
-	// Any change restarts the service, so a host that needs no settings gets no file.
+	// A host that needs no settings gets no file.
 	if to := filepath.Join(dropInDir, "install.conf"); len(settings)+len(dependencies) > 0 || fsutil.IsFile(to) {
-		lines := append([]string{"# Written by `hanode install`."}, dependencies...)
+		lines := append([]string{dropInHeader}, dependencies...)
 		lines = append(lines, "[Service]")
 		lines = append(lines, settings...)
 		in.files[to] = []byte(strings.Join(lines, "\n") + "\n")
