@@ -267,6 +267,7 @@ func (x *modelServer) getRollout(ctx context.Context, req *pb.GetRolloutRequest)
 		InPhase: x.s.since(r.GetPhaseIndex()), InStep: x.s.since(r.GetStepIndex()), InEpoch: x.s.since(g.GetEpoch()),
 	}
 	records := x.s.instances(g.GetName(), x.s.cfg.Membership.Members())
+	records = withoutAdviceToRegister(records, x.s.storedRevision())
 	if standby, needed := spare.ForRollout(g, r, records); needed {
 		v.Instances = append(v.Instances, standby)
 	}

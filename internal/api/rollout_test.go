@@ -10,6 +10,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/hastate/hastate/internal/security/auth"
+	"github.com/hastate/hastate/internal/status/revision"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -190,6 +192,22 @@ func TestGetRollout_NoStaleReason(t *testing.T) {
 			res.GetInstances()[1].GetReason() != c.reason ||
 			res.GetInstances()[1].GetStep() != c.step {
 			t.Errorf("%+v: %v, %v", c, res.GetInstances(), err)
+		}
+	}
+}
+
+// hactl apply registers the version of the fleet file by itself, when a rollout needs that.
+func TestGetRollout_NoAdviceToRegisterTheFleetsVersion(t *testing.T) {
+	const advice = "the model server was started with m:1, which is not registered: run hactl model register"
+	for inFile, want := range map[string]string{"m:1": "", "m:2": advice} {
+		r := twoInstances(t)
+		r.lock(func() { r.instances[0].Reason = advice })
+		applied := revision.Revision{Number: 1, Versions: map[string]string{"default": inFile}}
+		r.putSession(&pb.Session{Group: auth.FleetGroup, Id: revision.Session, Value: applied.Encode()})
+
+		res, err := pb.NewModelServiceClient(r.conn).GetRollout(t.Context(), &pb.GetRolloutRequest{})
+		if err != nil || res.GetInstances()[0].GetReason() != want {
+			t.Errorf("with %s in the file: %v, %v", inFile, res.GetInstances(), err)
 		}
 	}
 }

@@ -20,22 +20,27 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
+// storedRevision returns the revision that "hactl apply" has recorded last.
+func (s *Services) storedRevision() revision.Revision {
+	record, _, _ := s.cfg.State.Session(auth.FleetGroup, revision.Session) // a failing disk is a problem of its own
+	return revision.Parse(record.GetValue())
+}
+
 // addRevision adds the newest revision that the store or any host has to a status. It returns how
 // the fleet differs from that.
 func (s *Services) addRevision(res *pb.StatusResponse, there surroundings) (problems []problem.Problem) {
-	record, _, _ := s.cfg.State.Session(auth.FleetGroup, revision.Session) // a failing disk is a problem of its own
 	running := map[string]revision.Revision{s.cfg.NodeID: revision.Parse(s.cfg.Holders.Drains().GetFleetRevision())}
 	for id, response := range there.responses {
 		if response != nil {
 			running[id] = revision.Parse(response.GetFleetRevision())
 		}
 	}
-	stored := revision.Parse(record.GetValue())
+	stored := s.storedRevision()
 	for _, group := range res.GetGroups() {
 		last, _ := s.cfg.State.Rollout(group.GetName())
 		problems = append(problems, compareVersion(res, group, last, stored.Versions[group.GetName()])...)
 	}
-	dropAdviceToRegister(res, stored.Versions)
+	res.Instances = withoutAdviceToRegister(res.GetInstances(), stored)
 
 	// A drained host may be off on purpose, so its old files are a problem only once it responds.
 	drained := s.drainMarks()
@@ -63,16 +68,18 @@ var adviceToRegister = regexp.MustCompile(
 	`the model server was started with \S+, which is not registered: run hactl model register(; )?`,
 )
 
-// dropAdviceToRegister removes that advice for the versions in the fleet file, which are by group.
-// "hactl apply" registers them when a rollout needs it.
-func dropAdviceToRegister(res *pb.StatusResponse, inFile map[string]string) {
-	for i, server := range res.GetInstances() {
-		if adviceToRegister.MatchString(server.GetReason()) && inFile[server.GetGroup()] == nameOf(server.GetModel()) {
-			reworded := proto.CloneOf(server) // the state may share the original
-			reworded.Reason = adviceToRegister.ReplaceAllString(server.GetReason(), "")
-			res.Instances[i] = reworded
+// withoutAdviceToRegister returns the servers without that advice for the versions in the fleet file.
+// "hactl apply" registers those when a rollout needs it.
+func withoutAdviceToRegister(servers []*pb.Instance, applied revision.Revision) []*pb.Instance {
+	servers = slices.Clone(servers)
+	for i, server := range servers {
+		isInFile := applied.Versions[server.GetGroup()] == nameOf(server.GetModel())
+		if isInFile && adviceToRegister.MatchString(server.GetReason()) {
+			servers[i] = proto.CloneOf(server) // the state may share the original
+			servers[i].Reason = adviceToRegister.ReplaceAllString(server.GetReason(), "")
 		}
 	}
+	return servers
 }
 
 // compareVersion names a group that has, or is moving to, another version than the fleet file.
