@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -32,7 +31,7 @@ changes nothing there. 'hactl apply' does the same before its plan.`,
 			if err != nil {
 				return err
 			}
-			if _, err := os.Stat(o.Plan.Path("admin.pem")); err != nil {
+			if !o.Copy.Installed {
 				cause := errors.Join(o.Copy.Unreachable, errors.New("no reachable host has a fleet"))
 				return adviceError{cause, "check that ssh reaches the hosts, or install them with 'hactl apply'"}
 			}

@@ -52,6 +52,8 @@ type syncRecord struct {
 type Copy struct {
 	// Unreachable says which hosts ssh has not reached, and why. It is nil if there are none.
 	Unreachable error
+	// Installed is set if a host that ssh has reached has hastate's files.
+	Installed bool
 
 	dir    *provision.Directory
 	secret string

@@ -59,6 +59,7 @@ func Fetch(ctx context.Context, options Options, dir *provision.Directory, purpo
 		return nil, err
 	}
 	c.Unreachable = r.Unreachable()
+	c.Installed = slices.ContainsFunc(r.hosts, (*host).isInstalled)
 	for _, h := range r.hosts {
 		c.logins[h.Address] = h.shell
 	}
@@ -73,7 +74,7 @@ func Fetch(ctx context.Context, options Options, dir *provision.Directory, purpo
 	// Such a copy may be newer than the directory, so a run must not replace it unasked.
 	hasUnconfirmed := !found && slices.ContainsFunc(groups, seal.Group.Complete)
 	switch {
-	case !slices.ContainsFunc(r.hosts, (*host).isInstalled):
+	case !c.Installed:
 		// A copy is then left over from hosts that were purged by hand.
 		return c, cmp.Or(context.Cause(ctx), c.checkNewSecret(purpose))
 	case hasUnconfirmed && !r.Force && (purpose == ToApply || dir.IsNew()):
