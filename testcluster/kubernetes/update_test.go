@@ -153,19 +153,17 @@ func wantClaimsKept(t *testing.T) {
 func (r *release) fromRelease(t *testing.T) {
 	t.Helper()
 	*r = release{}
-	r.installChart(t, os.Getenv("WORK")+"/state/released/deploy/helm/hastate", "--set",
-		"image.repository=localhost/released")
+	releasedChart := os.Getenv("WORK") + "/state/released/deploy/helm/hastate"
+	r.installChart(t, releasedChart, "--set", "image.repository=localhost/released")
 
 	// The chart knows the installed one by this label.
-	labelAs := func(version string) {
-		run(t, "kubectl", "label", "--overwrite", "statefulset/llm", "app.kubernetes.io/version="+version)
-	}
-	labelAs("0.6.0")
+	run(t, "kubectl", "label", "--overwrite", "statefulset/llm", "app.kubernetes.io/version=0.6.0")
 	_, err := try(t, "", "helm", "upgrade", "llm", chart, "--reuse-values", "--set", statedChoices)
 	if err == nil || !strings.Contains(err.Error(), "older than 0.7.0") {
 		t.Errorf("upgrading an older chart: %v", err)
 	}
-	labelAs("0.7.0")
+	// Helm must own the label again, or it refuses to change it.
+	run(t, "helm", "upgrade", "llm", releasedChart, "--reuse-values", "--force-conflicts")
 	_, err = try(t, "", "helm", "upgrade", "llm", chart, "--reuse-values")
 	if err == nil || !strings.Contains(err.Error(), "--set service.open=true") {
 		t.Errorf("upgrading without keys: %v", err)
