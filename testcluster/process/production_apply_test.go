@@ -93,7 +93,7 @@ func TestProduction_ApplyChanges(t *testing.T) {
 	s.converge("", "refuse the removed keys of old", "code-1: new server", "restarts the servers of 10.0.0.1-chat-1")
 	s.expect(op, keyStatus(2, "client-key-old"), 0, "status 401")
 	s.on(1, "test ! -e /run/injected; test ! -e /run/hastate-apply; grep -qF '$(touch' /etc/hanode/chat-1/node.env")
-	s.expect(op, "hactl apply --dir older --yes", 1, "older than the fleet", "what op@host9 has applied")
+	s.expect(op, "hactl apply --dir older --yes", 1, "older than the fleet", "what op@host9 has applied", "code")
 	s.expect(op, applyDry, 0)
 
 	s.edit("/^  code:/d; s/10.0.0.2/10.0.0.4/")

@@ -5,10 +5,14 @@ package apply
 import (
 	"context"
 	"fmt"
+	"maps"
 	"os/exec"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
+
+	"go.yaml.in/yaml/v3"
 
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/fleet/provision"
@@ -104,11 +108,39 @@ func (c *Copy) checkFleetFile(ctx context.Context, r *Run, last applied, purpose
 	if len(own.commits) == 0 || !last.Committed {
 		advice = "get the file that was applied last, run 'hactl login' with it, and then make your change"
 	}
+	cause := fmt.Errorf("this %s is older than the fleet, or has diverged: it would undo what %s has applied",
+		provision.FleetFile, last.By)
+	// The values stay out of the message, because they may be secrets.
+	if keys := differingKeys("", parseSettings(last.File), parseSettings(c.dir.FleetText)); len(keys) > 0 {
+		cause = fmt.Errorf("%w, which differs in %s", cause, strings.Join(keys, ", "))
+	}
 	return Error{
-		Cause: fmt.Errorf("this %s is older than the fleet, or has diverged: it would undo what %s has applied",
-			provision.FleetFile, last.By),
+		Cause:  cause,
 		Advice: "nothing was done: " + advice + "; if you mean to replace that file, add --overwrite",
 	}
+}
+
+// parseSettings returns the top-level keys of a fleet file, or none if it is invalid.
+func parseSettings(text string) (settings map[string]any) {
+	_ = yaml.Unmarshal(input.Text([]byte(text)), &settings) // the plan reports an invalid file
+	return settings
+}
+
+// differingKeys returns the paths of the keys whose values differ between two blocks, each after a prefix.
+func differingKeys(prefix string, a, b map[string]any) (paths []string) {
+	keys := slices.AppendSeq(slices.Collect(maps.Keys(a)), maps.Keys(b))
+	slices.Sort(keys)
+	for _, key := range slices.Compact(keys) {
+		blockInA, isBlockInA := a[key].(map[string]any)
+		blockInB, isBlockInB := b[key].(map[string]any)
+		switch {
+		case isBlockInA && isBlockInB:
+			paths = append(paths, differingKeys(prefix+key+".", blockInA, blockInB)...)
+		case !reflect.DeepEqual(a[key], b[key]):
+			paths = append(paths, prefix+key)
+		}
+	}
+	return paths
 }
 
 // sameSettings reports whether two fleet files differ only in comments, empty lines and line ends.

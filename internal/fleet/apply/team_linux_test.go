@@ -227,7 +227,7 @@ func TestTeam_TakesTurnsFromFreshClones(t *testing.T) {
 		bob := s.newOperator("bob")
 		bob.expectNothingToDo(first)
 		bob.mustApply(second)
-		ann.expectRefusal(first, "would undo what bob has applied")
+		ann.expectRefusal(first, "would undo what bob has applied, which differs in keys.web")
 		s.newOperator("ci").expectRefusal(first, "would undo what bob has applied")
 		ann.expectNothingToDo(second)
 		if key := ann.read("client-key-web"); key == "" || key != bob.read("client-key-web") {
