@@ -119,8 +119,8 @@ func TestStatus_GroupWithoutInstances(t *testing.T) {
 	r.putGroup(&pb.Group{Name: "typo", Phase: pb.GroupPhase_GROUP_PHASE_VACANT}, nil)
 	r.lock(func() { r.instances = nil })
 	res, err := pb.NewClusterServiceClient(r.conn).Status(t.Context(), &pb.StatusRequest{})
-	for _, group := range []string{"caht", "typo"} {
-		if err != nil || !strings.Contains(strings.Join(res.GetProblems(), "\n"), "'hactl group delete "+group+"'") {
+	for _, args := range []string{"caht --sessions", "typo"} {
+		if err != nil || !strings.Contains(strings.Join(res.GetProblems(), "\n"), "'hactl group delete "+args+"'") {
 			t.Errorf("problems %q, %v", res.GetProblems(), err)
 		}
 	}

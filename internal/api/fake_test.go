@@ -294,7 +294,8 @@ func (x *fakeFeed) Next(ctx context.Context) ([]Event, error) {
 func (f *fakeState) SessionGroups() []string { return nil }
 
 func (f *fakeState) SessionUsage(group string) *pb.SessionUsage {
-	return &pb.SessionUsage{Group: group}
+	page, _ := f.Sessions(SessionQuery{Group: group, Limit: fsm.MaxPage})
+	return &pb.SessionUsage{Group: group, Sessions: uint64(len(page.Sessions))}
 }
 
 func (f *fakeState) CountSessions(SessionQuery) (fsm.SessionTally, error) {

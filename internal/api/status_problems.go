@@ -123,9 +123,13 @@ func (s *Services) leaseProblems(g *pb.Group, instances []*pb.Instance, q *pb.Qu
 		g.GetHolder(), s.cfg.NodeID)
 	switch {
 	case len(instances) == 0 && (vacant || s.RunOut(g)):
+		deletion := fmt.Sprintf("use 'hactl group delete %s'", name)
+		if s.cfg.State.SessionUsage(name).GetSessions() > 0 {
+			deletion = fmt.Sprintf("delete it and its sessions with 'hactl group delete %s --sessions'", name)
+		}
 		p = groupProblem(problem.GroupEmpty, g, " has no primary, since no node has an instance in it").
-			Fix("start hanode with '--group %s', or use 'hactl group delete %s'", name, name).
-			FixInFleet("add it to models in fleet.yaml and run 'hactl apply', or use 'hactl group delete %s'", name)
+			Fix("start hanode with '--group %s', or %s", name, deletion).
+			FixInFleet("add it to models in fleet.yaml and run 'hactl apply', or %s", deletion)
 	case vacant:
 		p = groupProblem(problem.NoPrimary, g, " has no primary")
 	case s.RunOut(g) && lacksQuorum(q):
