@@ -294,8 +294,8 @@ func restoreQuestion(now *pb.StatusResponse, path string, archive *pb.ArchiveHea
 		nodes = append(nodes, m.GetNodeId()+" at "+m.GetAddress())
 	}
 	return fmt.Sprintf("replace the sessions, groups and models of cluster %s (%s; "+
-		"%s, revision %d) by those of %s (cluster %s, revision %d, written %s), and demote every primary, "+
-		"which aborts its in-flight requests?",
+		"%s, revision %d) by those of %s (cluster %s, revision %d, written %s), restart all servers that must go "+
+		"back to its model version, and demote every primary, which aborts its in-flight requests?",
 		now.GetHeader().GetClusterId(), listed(nodes), counted(len(now.GetGroups()), "group"),
 		now.GetHeader().GetRevision(),
 		path, archive.GetClusterId(), archive.GetRevision(), stamp(archive.GetCreatedUnixMs()))
