@@ -164,7 +164,7 @@ func (a *Archives) replaceState(ctx context.Context, r io.Reader, info snapshot.
 	}
 	if err := a.writeBack(ctx, fleetRecords); err != nil {
 		// This error must not make a client repeat the restore, which would not bring the records back.
-		return fmt.Errorf("%w: the backup is restored, but the cluster's records of the hosts may be the backup's (%s): "+
+		return fmt.Errorf("%w: the backup is restored, but the records of the hosts may be the backup's too (%s): "+
 			"run 'hactl apply --overwrite' with the current fleet.yaml", hastate.ErrPrecondition, hastate.Reason(err))
 	}
 	return nil
