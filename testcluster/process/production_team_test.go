@@ -179,9 +179,10 @@ func TestProduction_TeamTakesTurns(t *testing.T) {
 // TestProduction_TeamRenews renews each kind of certificate three times, and then the CA.
 func TestProduction_TeamRenews(t *testing.T) {
 	const op = operatorHost
-	const lifetime = "certificate_lifetime: 150s\n"
+	// A renewal is due after half of it, and the other half must last for an apply on a busy machine.
+	const lifetime = "certificate_lifetime: 6m\n"
 	s := newTeamSite(t, *packageFile, teamFleet+notesModel+"app_gates: [10.0.0.9]\n")
-	s.patience = 5 * time.Minute
+	s.patience = siteTimeout
 	s.on(op, applyNow)
 	load := s.appGateLoad()
 	load.addNotes()
