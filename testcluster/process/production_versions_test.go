@@ -72,10 +72,17 @@ func TestProduction_ApplyVersions(t *testing.T) {
 			s.edit("s/v2/broken/g")
 			failed := s.try(op, applyNow+shortBake)
 			t.Log(failed)
-			if failed.code != 1 || !strings.Contains(failed.stdout, "the model is back on m:v2") ||
-				strings.Count(failed.stdout, "bad weights") != 1 {
-				t.Fatal("want the server's error, and the previous version")
+			if failed.code != 1 || !strings.Contains(failed.stdout, "the model is back on m:v2") {
+				t.Fatal("want the previous version")
 			}
+			// An install prints the server's output. A rollout's reason is replicated, so it has none.
+			if name == "path" && strings.Count(failed.stdout, "bad weights") != 1 {
+				t.Fatal("want the server's error once")
+			}
+			if !strings.Contains(failed.stdout, "see 'hactl logs chat'") {
+				t.Fatal("want the command that shows the server's output")
+			}
+			s.expect(op, "hactl logs chat", 0, "bad weights")
 			s.expectWeights("v2", 1, 2)
 			s.expect(op, "hactl status", 0, "has the version m:v2, but fleet.yaml says m:broken")
 
