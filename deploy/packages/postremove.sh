@@ -32,7 +32,7 @@ if [ "$1" = purge ]; then
   done <$manifest
   rm -f $manifest $units/hanode.service.d/install.conf /run/hanode-rollback.json /etc/hanode/.drained*
   rm -rf /var/cache/hastate-package /var/cache/hastate-packages /var/cache/hanode-gate
-  rmdir /etc/hanode/*/ /etc/hanode $units/hanode.service.d $units/hanode@*.service.d 2>/dev/null
+  rmdir /etc/hanode/*/ /etc/hanode $units/hanode.service.d $units/hanode@*.service.d $units/hanode-weights@.service.d 2>/dev/null
   kept() { [ ! -e "$1" ] || echo "hastate: kept $1 ($2)"; }
   for path in /etc/hanode/* "$units"/hanode.service.d/* "$units"/hanode@*.service.d/*; do kept "$path" "added or changed on this host; it may have secrets"; done
   ! grep -qs hanode $keepalived || kept $keepalived "changed on this host; remove its hastate parts"

@@ -32,7 +32,11 @@ const (
 	backupGroup, backupGID = "hanode-backup", 60917
 )
 
-const dropInHeader = "# Written by `hanode install`."
+const (
+	dropInHeader = "# Written by `hanode install`."
+	// weightsDaemonDropIn applies to all weights daemons of the host.
+	weightsDaemonDropIn = unitDir + "/hanode-weights@.service.d/install.conf"
+)
 
 // addDropIns opens the sandbox for the GPUs, and for the directories that the node and its server
 // write to.
@@ -51,11 +55,7 @@ func (in *installation) addDropIns(stderr io.Writer) error {
 				return fmt.Errorf("install the hastate package first: %w", err)
 			}
 		}
-		for _, group := range []string{"video", "render"} { // they own the devices of AMD and Intel GPUs
-			if _, err := user.LookupGroup(group); err == nil {
-				settings = append(settings, "SupplementaryGroups="+group)
-			}
-		}
+		settings = append(settings, gpuGroupSettings()...)
 	}
 	writable := in.writable
 	if dir := backupDirOf(o); dir != "" {
@@ -76,6 +76,8 @@ func (in *installation) addDropIns(stderr io.Writer) error {
 	if daemon := in.variable(provision.WeightsDaemonVariable); daemon != "" && in.unit != HostUnit {
 		dependencies = append(dependencies, "Wants=hanode-weights@%i.service")
 		settings = append(settings, weightsDaemonSettings(daemon)...)
+		lines := append([]string{dropInHeader, "[Service]"}, gpuGroupSettings()...)
+		in.files[weightsDaemonDropIn] = []byte(strings.Join(lines, "\n") + "\n")
 	}
 	slices.Sort(dependencies)
 	if len(dependencies) > 0 {
@@ -89,6 +91,17 @@ func (in *installation) addDropIns(stderr io.Writer) error {
 		in.files[to] = []byte(strings.Join(lines, "\n") + "\n")
 	}
 	return nil
+}
+
+// gpuGroupSettings returns the lines that give a unit the devices of AMD and Intel GPUs. They name
+// only the groups that this host has, because systemd starts no unit with an unknown one.
+func gpuGroupSettings() (settings []string) {
+	for _, group := range []string{"video", "render"} {
+		if _, err := user.LookupGroup(group); err == nil {
+			settings = append(settings, "SupplementaryGroups="+group)
+		}
+	}
+	return settings
 }
 
 // weightsDaemonSettings returns the lines for the unit of a server that has a weights daemon.
