@@ -26,7 +26,8 @@ if [ -n "$HASTATE_WEIGHTS_DAEMON" ]; then
   exec 7<>/dev/shm/weights-$model
 fi
 [ ! -e /dev/shm/cache ] || exit 2
-exec 8<>/dev/shm/cache
+# Only a file that is mapped for writing counts as shared memory. System call 9 is mmap on x86-64.
+perl -e 'open F, "+>", "/dev/shm/cache"; truncate F, 4096; syscall 9, 0, 4096, 3, 1, fileno F, 0; sleep' &
 exec /opt/vllm "$@"
 `
 
