@@ -28,7 +28,10 @@ fi
 [ ! -e /dev/shm/cache ] || exit 2
 # Only a file that is mapped for writing counts as shared memory. System call 9 is mmap on x86-64.
 perl -e 'open F, "+>", "/dev/shm/cache"; truncate F, 4096; syscall 9, 0, 4096, 3, 1, fileno F, 0; sleep' &
-exec /opt/vllm "$@"
+# A server that is asked to stop removes its own.
+trap 'rm /dev/shm/cache; kill $(jobs -p); wait; exit 0' TERM
+/opt/vllm "$@" &
+wait $!
 `
 
 const daemonFleet = `hosts: [10.0.0.1, 10.0.0.2]
