@@ -95,6 +95,7 @@ func New(tb testing.TB, o Options) *Cluster {
 			o.Profile = election.Lan
 		}
 	}
+	wait.OutlastDrains(tb)
 	c := &Cluster{tb: tb, options: o, dir: memdir.New(tb), Network: faultnet.New()}
 	var join []string
 	for range o.Nodes {

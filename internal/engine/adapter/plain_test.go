@@ -92,6 +92,7 @@ func (p *program) work() evidence.Work {
 // watchProgram starts a program, attaches it with cfg at the default interval, and promotes it.
 func watchProgram(t *testing.T, cfg adapter.Config) (*program, *watched) {
 	t.Helper()
+	wait.OutlastDrains(t)
 	listener, err := sockets.Listen("127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/hastate/hastate/internal/base/sockets"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // quietAddress is where gates and servers listen. Other tests dial ports of 127.0.0.1 that were
@@ -19,6 +20,7 @@ const quietAddress = "127.0.0.2:0"
 // Listen listens on a new port: in memory under synctest, and otherwise on loopback.
 func Listen(t testing.TB) net.Listener {
 	t.Helper()
+	wait.OutlastDrains(t)
 	l, err := sockets.Listen(quietAddress)
 	if err != nil {
 		t.Fatal(err)

@@ -3,6 +3,7 @@
 package wait
 
 import (
+	"testing"
 	"time"
 
 	"github.com/hastate/hastate/internal/base/clock"
@@ -16,6 +17,19 @@ var bubbleStart = time.Date(2000, time.January, 1, 0, 0, 0, 0, time.UTC)
 func Elapse(d time.Duration) {
 	mustBeInBubble()
 	time.Sleep(d) //nolint:forbidigo // fake time
+}
+
+// drainTime is how long net/http goes on reading a response body that was closed before its end.
+const drainTime = 50 * time.Millisecond
+
+// OutlastDrains lets drainTime pass when the test ends, after the cleanups that are registered later.
+// Fake time stops with the test, so synctest would report such a read as a deadlock. Outside a bubble
+// it does nothing.
+func OutlastDrains(tb testing.TB) {
+	tb.Helper()
+	if InBubble() {
+		tb.Cleanup(func() { Elapse(drainTime) })
+	}
 }
 
 // BubbleClock is a clock.Clock that follows the fake clock of a testing/synctest bubble, as
