@@ -28,6 +28,8 @@ type rebase struct {
 	settings *pb.ClusterSettings
 	// wall is when the backup was written, for the history.
 	wall int64
+	// keepVersions makes each group require the version that it does in the live cluster.
+	keepVersions bool
 }
 
 func (r *rebase) run() error {
@@ -153,6 +155,12 @@ func (r *rebase) groups() error {
 		if err := r.endPending(a); err != nil {
 			return err
 		}
+		if r.keepVersions {
+			a.DesiredModel = live[a.GetName()].GetDesiredModel()
+			if err := r.keepRegistration(a); err != nil {
+				return err
+			}
+		}
 		err := r.put(state.TableGroups, a.GetName(), rebased(a, live[a.GetName()], r.meta, ttl, r.wall))
 		if err != nil {
 			return err
@@ -170,6 +178,9 @@ func (r *rebase) groups() error {
 			continue
 		}
 		if err := r.put(state.TableGroups, name, rebased(live[name], live[name], r.meta, ttl, r.wall)); err != nil {
+			return err
+		}
+		if err := r.keepRegistration(live[name]); err != nil {
 			return err
 		}
 		if err := r.copyLive(state.TableHistory, state.PairKey(name, "")); err != nil {

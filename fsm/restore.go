@@ -220,6 +220,10 @@ func (m *Machine) rebaseFile(
 		return fmt.Errorf("%w: a backup must be restored after log entry %d, its header says %d",
 			hastate.ErrInvalid, applied, h.GetIndex())
 	}
+	inFleet, err := m.inFleet()
+	if err != nil {
+		return err
+	}
 	db, err := openFile(path, nil)
 	if err != nil {
 		return err
@@ -259,7 +263,7 @@ func (m *Machine) rebaseFile(
 		settings = state.WithAncestors(settings, append(archivedSettings.GetAncestors(), parent)...)
 	}
 	return db.Update(func(tx *bolt.Tx) error {
-		r := rebase{tx: tx, live: v, meta: live, settings: settings, wall: h.GetCreatedUnixMs()}
+		r := rebase{tx: tx, live: v, meta: live, settings: settings, wall: h.GetCreatedUnixMs(), keepVersions: inFleet}
 		return r.run()
 	})
 }

@@ -7,6 +7,9 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"google.golang.org/protobuf/proto"
+
+	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/gate/apikeys"
 	"github.com/hastate/hastate/internal/security/auth"
@@ -51,4 +54,45 @@ func TestRestore_KeepsTheRecordsOfTheFleet(t *testing.T) {
 		}
 		succeeds(t)(pb.NewSessionServiceClient(dial(t, c.WaitLeader())).Get(within(t), &pb.GetRequest{Id: "note"}))
 	})
+}
+
+func TestRestore_KeepsTheVersionOnlyInAFleet(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		inFleet bool
+		want    int
+	}{
+		"in a fleet":      {inFleet: true, want: 3},
+		"without a fleet": {want: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c, cl := rolloutCluster(t)
+				succeeds(t)(nil, requireModel(t, cl, version(1), false))
+				archive := save(t, c.WaitLeader())
+
+				if test.inFleet {
+					applied := &pb.Session{Id: revision.Session, Value: revision.Revision{Number: 1}.Encode()}
+					succeeds(t)(cl.Sessions(auth.FleetGroup).Put(within(t), &pb.PutRequest{Session: applied}))
+				}
+				register := &pb.RegisterRequest{Model: &pb.ModelVersion{Ref: version(3)}}
+				succeeds(t)(pb.NewModelServiceClient(dial(t, c.WaitLeader())).Register(within(t), register))
+				succeeds(t)(nil, startRollout(t, cl, version(3), nil))
+				c.waitRollout(ended)
+				_, epoch := c.WaitPrimary(0)
+
+				succeeds(t)(restore(t, c.WaitLeader(), archive))
+				c.WaitPrimary(epoch)
+				want := version(test.want)
+				c.haveModel(want)
+				for _, m := range c.Members {
+					group, _ := m.Node().Machine().Group(hastate.DefaultGroup)
+					_, registered := m.Node().Machine().Model(want.GetName(), want.GetVersion())
+					if got := group.GetDesiredModel(); !proto.Equal(got, want) || !registered {
+						t.Errorf("%s requires %v, want %v; registered: %v", m.ID, got, want, registered)
+					}
+				}
+			})
+		})
+	}
 }

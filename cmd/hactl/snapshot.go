@@ -51,7 +51,10 @@ The members and the cluster ID are unchanged. If FILE is "-", the archive is rea
 standard input, which needs --yes and space for a copy in $TMPDIR.
 
 Every group gets a new lease. Its primary is demoted, which aborts in-flight requests,
-and a model server that cannot be demoted is restarted. Restore when there is no traffic.`,
+and a model server that cannot be demoted is restarted. Restore when there is no traffic.
+
+In a fleet, each model keeps its version. Otherwise, all servers load the archive's
+version at once.`,
 		RunE: func(cmd *cobra.Command, args []string) error { return a.restoreSnapshot(cmd, args[0], yes) },
 	}
 	restore.Flags().BoolVar(&yes, "yes", false, "do not prompt for confirmation")
@@ -294,8 +297,8 @@ func restoreQuestion(now *pb.StatusResponse, path string, archive *pb.ArchiveHea
 		nodes = append(nodes, m.GetNodeId()+" at "+m.GetAddress())
 	}
 	return fmt.Sprintf("replace the sessions, groups and models of cluster %s (%s; "+
-		"%s, revision %d) by those of %s (cluster %s, revision %d, written %s), restart all servers that must go "+
-		"back to its model version, and demote every primary, which aborts its in-flight requests?",
+		"%s, revision %d) by those of %s (cluster %s, revision %d, written %s), "+
+		"and demote every primary, which aborts its in-flight requests?",
 		now.GetHeader().GetClusterId(), listed(nodes), counted(len(now.GetGroups()), "group"),
 		now.GetHeader().GetRevision(),
 		path, archive.GetClusterId(), archive.GetRevision(), stamp(archive.GetCreatedUnixMs()))
