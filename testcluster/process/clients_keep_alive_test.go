@@ -9,14 +9,17 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -26,8 +29,8 @@ import (
 var sdkPrograms = flag.String("sdk-programs", "",
 	"programs like testcluster/clients/gosdk, separated by commas; empty: TestClientsKeepAlives is skipped")
 
-// pausePoints are in the middle of the text and of the tool call.
-var pausePoints = regexp.MustCompile(`(?i)"(content|text|delta|arguments|partial_json)":" (intro|arg)5"`)
+// keepAliveCuts are before the first event, in the middle of the text, and in that of the tool call.
+var keepAliveCuts = []string{"after-headers", "intro5", "arg5"}
 
 // keepAliveTap is a proxy between one client and the gate, which shows when a keep-alive has
 // passed.
@@ -53,8 +56,8 @@ func (k *keepAliveTap) pause() {
 	}
 }
 
-// TestClientsKeepAlives has a real llama-server fall silent before its first event, in its text and
-// in a tool call. Each time the gate sends a keep-alive, and the SDK must still assemble the whole
+// TestClientsKeepAlives kills a real llama-server while each SDK has a stream at each cut. The next
+// server is silent until the gate has sent a keep-alive, and the SDK must still assemble the whole
 // response.
 func TestClientsKeepAlives(t *testing.T) {
 	if *sdkPrograms == "" || *llamaServerPath == "" {
@@ -62,63 +65,83 @@ func TestClientsKeepAlives(t *testing.T) {
 	}
 	c := startScripted(t, "llamacpp")
 	primary, _ := c.serving(0)
+	gate := c.gates[c.but(primary)[0].id]
 	var taps sync.Map // by X-Test-Case
-	c.relays[primary.id].sent.Store(new(func(req *http.Request, event []byte) {
-		if tap, ok := taps.Load(req.Header.Get("X-Test-Case")); ok && (event == nil || pausePoints.Match(event)) {
-			tap.(*keepAliveTap).pause()
-		}
-	}))
-	var want bytes.Buffer
-	for _, word := range []string{"intro", "arg"} {
-		for i := range 12 {
-			fmt.Fprint(&want, word, i+1, " ")
-		}
+	for _, standby := range c.but(primary) {
+		c.relays[standby.id].began.Store(new(func(req *http.Request) {
+			if tap, ok := taps.Load(req.Header.Get("X-Test-Case")); ok {
+				tap.(*keepAliveTap).pause()
+			}
+		}))
 	}
+	c.relays[primary.id].armed.Store(true)
+
+	clients := map[string]*tappedClient{}
 	for program := range strings.SplitSeq(*sdkPrograms, ",") {
-		var clients sync.WaitGroup
 		for _, api := range []string{"chat", "responses", "messages"} {
-			clients.Go(func() {
-				t.Run(filepath.Base(program)+"/"+api, func(t *testing.T) {
-					tap := &keepAliveTap{}
-					taps.Store(t.Name(), tap)
-					output := runThroughTap(t, tap, c.gates[c.but(primary)[0].id], program, api)
-					got := strings.ToLower(strings.Join(explainWords.FindAllString(output, -1), " ")) + " "
-					if got != want.String() {
-						t.Errorf("the SDK assembled %s", output)
-					}
-					if n := tap.pauses.Load(); n != 3 {
-						t.Errorf("a keep-alive ended %d of 3 pauses", n)
-					}
-				})
-			})
+			for _, cut := range keepAliveCuts {
+				client := &tappedClient{name: filepath.Base(program) + "/" + api + "/" + cut, cut: cut}
+				clients[client.name] = client
+				taps.Store(client.name, &client.tap)
+				client.start(t, gate, program, api)
+			}
 		}
-		clients.Wait()
 	}
+	eventually(t, "all requests at their cuts", func() error {
+		for name, client := range clients {
+			if _, stalled := c.relays[primary.id].stalled.Load(name); !stalled {
+				return fmt.Errorf("%s has not reached its cut: %s", name, client.output.String())
+			}
+		}
+		return nil
+	})
+	c.inject(t, primary, clientFault{signal: syscall.SIGKILL})
+
+	for _, name := range slices.Sorted(maps.Keys(clients)) {
+		t.Run(name, clients[name].check)
+	}
+}
+
+// tappedClient is an SDK's program that sends one request through a keepAliveTap.
+type tappedClient struct {
+	name, cut string
+	tap       keepAliveTap
+	process   *proc.Process
+	output    lockedBuffer
+}
+
+func (c *tappedClient) start(t *testing.T, gate, program, api string) {
+	proxy := &httputil.ReverseProxy{Rewrite: func(p *httputil.ProxyRequest) {
+		p.Out.URL.Scheme, p.Out.URL.Host, p.Out.URL.Path = "http", gate, "/always"+p.In.URL.Path
+		p.Out.Header.Set("X-Test-Case", c.name)
+		p.Out.Header.Set("X-Test-Cut", c.cut)
+	}}
+	front := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body) // net/http may close it once the response begins
+		c.tap.ResponseWriter, r.Body = w, io.NopCloser(bytes.NewReader(body))
+		proxy.ServeHTTP(&c.tap, r)
+	}))
+	t.Cleanup(front.Close)
+	c.process = start(t, proc.Spec{Name: c.name, Path: program, Args: []string{api, front.URL}, Output: &c.output})
 }
 
 var explainWords = regexp.MustCompile(`(?i)(intro|arg)\d+`)
 
-// runThroughTap returns the output of an SDK's program, which must succeed.
-func runThroughTap(t *testing.T, tap *keepAliveTap, gate, program, api string) string {
-	proxy := &httputil.ReverseProxy{Rewrite: func(p *httputil.ProxyRequest) {
-		p.Out.URL.Scheme, p.Out.URL.Host, p.Out.URL.Path = "http", gate, "/always"+p.In.URL.Path
-		p.Out.Header.Set("X-Test-Case", t.Name())
-	}}
-	front := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		body, _ := io.ReadAll(r.Body) // net/http may close it once the response begins
-		tap.ResponseWriter, r.Body = w, io.NopCloser(bytes.NewReader(body))
-		proxy.ServeHTTP(tap, r)
-	}))
-	t.Cleanup(front.Close)
-	var output lockedBuffer
-	client := start(t, proc.Spec{Name: t.Name(), Path: program, Args: []string{api, front.URL}, Output: &output})
-	select {
-	case <-client.Exited():
-	case <-time.After(4 * patience):
-		t.Fatal("the response did not end")
+// check waits for the program, which must have got a keep-alive and the whole response.
+func (c *tappedClient) check(t *testing.T) {
+	if code := ended(t, c.process); code != 0 {
+		t.Fatalf("it exited with code %d: %s", code, c.output.String())
 	}
-	if err := client.Err(); err != nil {
-		t.Fatalf("%v: %s", err, output.String())
+	var want []string
+	for _, word := range []string{"intro", "arg"} {
+		for i := range 12 {
+			want = append(want, fmt.Sprint(word, i+1))
+		}
 	}
-	return output.String()
+	if got := explainWords.FindAllString(strings.ToLower(c.output.String()), -1); !slices.Equal(got, want) {
+		t.Errorf("the SDK assembled %s", c.output.String())
+	}
+	if c.tap.pauses.Load() == 0 {
+		t.Error("it got no keep-alive while the next server was silent")
+	}
 }

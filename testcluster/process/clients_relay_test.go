@@ -25,8 +25,8 @@ type stallingRelay struct {
 	upstream string
 	armed    atomic.Bool
 	stalled  sync.Map // of X-Test-Case headers
-	// sent, if set, is called after the headers of a stream with nil, and after each event.
-	sent atomic.Pointer[func(req *http.Request, event []byte)]
+	// began, if set, is called after the headers of a stream.
+	began atomic.Pointer[func(req *http.Request)]
 }
 
 // outputEnd matches the last event before the usage in chat completions and Responses.
@@ -67,12 +67,9 @@ func (r *stallingRelay) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	maps.Copy(w.Header(), resp.Header)
 	w.WriteHeader(resp.StatusCode)
 	w.(http.Flusher).Flush()
-	sent := func(event []byte) {
-		if notify := r.sent.Load(); notify != nil && streamed {
-			(*notify)(req, event)
-		}
+	if notify := r.began.Load(); notify != nil && streamed {
+		(*notify)(req)
 	}
-	sent(nil)
 	stallIf(streamed && cut == "after-headers")
 	if cut == "half-body" {
 		_, _ = w.Write(body[:len(body)/2])
@@ -87,9 +84,6 @@ func (r *stallingRelay) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	for event := range bytes.SplitAfterSeq(body, []byte(separator)) {
 		_, _ = w.Write(event) // it fails if the gate has left
 		w.(http.Flusher).Flush()
-		if len(event) > 0 {
-			sent(event)
-		}
 		stallIf(streamed && bytes.Contains(bytes.ToLower(event), []byte(" "+cut)))
 		stallIf(streamed && cut == "before-usage" && outputEnd.Match(event))
 	}

@@ -174,9 +174,19 @@ func (c *scriptedCluster) interrupt(t *testing.T, server string, fault clientFau
 		return nil
 	})
 
+	c.inject(t, primary, fault)
+	if code := ended(t, clients); code != 0 {
+		t.Fatalf("run.js exited with code %d:\n%s", code, clients.Tail())
+	}
+	return latestReports(output.String())
+}
+
+// inject signals the processes of a host.
+func (c *scriptedCluster) inject(t *testing.T, victim *host, fault clientFault) {
+	relay := c.relays[victim.id]
 	processes := marked(serverMark + relay.upstream)
 	if fault.node {
-		send(t, primary.node, fault.signal)
+		send(t, victim.node, fault.signal)
 	}
 	for _, line := range processes {
 		pid, err := strconv.Atoi(strings.Fields(line)[0])
@@ -188,10 +198,6 @@ func (c *scriptedCluster) interrupt(t *testing.T, server string, fault clientFau
 	if fault.signal == syscall.SIGKILL {
 		relay.drop()
 	}
-	if code := ended(t, clients); code != 0 {
-		t.Fatalf("run.js exited with code %d:\n%s", code, clients.Tail())
-	}
-	return latestReports(output.String())
 }
 
 // judgeClients checks the outcomes and logs how many responses were whole.
