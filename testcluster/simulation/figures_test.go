@@ -31,7 +31,7 @@ const (
 // figure is a line of the scorecard. Less is better.
 type figure struct {
 	subject string
-	// statistic is "median", "p99", or empty for the sum.
+	// statistic is "median", "p90", "p99", or empty for the sum.
 	statistic string
 	// tolerance is the share by which chance may change it, and trifle a further difference that is
 	// too small to count. The flag -variant shows what chance does.
@@ -45,6 +45,7 @@ var figures = []figure{
 	{firstTokens, "median", 0.1, 0},
 	{firstTokens, "p99", 0.5, 0},
 	{urgentFirstTokens, "median", 0.25, 0.25},
+	{urgentFirstTokens, "p90", 1, 0.25}, // few of them meet a full pool, so the median cannot show who goes first
 	{openingTokens, "median", 0.1, 0.05},
 	{pauses, "median", 0.1, 0},
 	{pauses, "p99", 1, 0},
@@ -82,6 +83,8 @@ func (f figure) of(all samples) (value float64) {
 		return 0
 	case f.statistic == "median":
 		return quantile(0.5)
+	case f.statistic == "p90":
+		return quantile(0.9)
 	case f.statistic == "p99":
 		return quantile(0.99)
 	}
