@@ -64,15 +64,20 @@ var simulationMutants = []Mutant{
 		Changes: sendCopies("1", "!call.resuming()"),
 	},
 	{
-		Name:    "never-flushes",
-		Faults:  withoutFaults,
-		Check:   "time to first token, median",
-		Changes: replace("internal/gate/proxy/reply.go", "return w.control.Flush()", "return nil"),
+		// Between gates, an unflushed stream would get a Content-Length, and break an invariant first.
+		Name:   "never-flushes",
+		Faults: withoutFaults,
+		Check:  "time to first token, median",
+		Changes: replace("internal/gate/proxy/reply.go", "return w.control.Flush()", `
+			if !requestOf(w.request.Context()).FromGate() {
+				return nil
+			}
+			return w.control.Flush()`),
 	},
 	{
 		Name:    "ignores-priority",
 		Faults:  withoutFaults,
-		Check:   "time to first token of urgent requests, median",
+		Check:   "time to first token of urgent requests, p90",
 		Changes: replace(clientSide+"queue/priority.go", "rank := order.Rank(", "rank := 0 * order.Rank("),
 	},
 	{
