@@ -154,7 +154,8 @@ func speechModel() workloadModel {
 			*whisperServerPath, "--model", *speechDir + "/model.bin", "--port", "{port}", "--inference-path", path,
 			"--threads", "1", "--audio-ctx", "256", "--no-fallback", "--no-flash-attn",
 		},
-		"canary": object{"path": path},
+		"stateless": []string{path},
+		"canary":    object{"path": path},
 	}, "whisper-server", []string{"speech"}}
 }
 
