@@ -204,7 +204,7 @@ func TestHastateStore(t *testing.T) {
 
 func TestHastateStore_AckedBelow(t *testing.T) {
 	t.Parallel()
-	f, addr := serveSessions(t)
+	_, addr := serveSessions(t)
 	s := openStore(t, addr)
 	ctx := context.Background()
 	first, done1, err := s.begin(ctx)
@@ -222,8 +222,9 @@ func TestHastateStore_AckedBelow(t *testing.T) {
 	}
 	done1()
 	done3()
-	if fourth, _, err := s.begin(ctx); err != nil || fourth.GetAckedBelow() != 4 || f.clients != 1 {
-		t.Fatal(fourth, err, f.clients)
+	fourth, _, err := s.begin(ctx)
+	if err != nil || fourth.GetAckedBelow() != 4 || fourth.GetClient() != first.GetClient() {
+		t.Fatal(first, fourth, err)
 	}
 }
 
