@@ -18,8 +18,6 @@ var (
 	// With one of downloadFlags, llama.cpp's --model is where it saves the model.
 	downloadFlags = []string{"-mu", "--model-url", "-hf", "--hf-repo"}
 
-	// placeholder matches what a node replaces with a model's version.
-	placeholder = regexp.MustCompile(`\{(?:name|version|digest)\}`)
 	// hubName matches a repository such as Qwen/Qwen3-8B.
 	hubName = regexp.MustCompile(`^\w[\w.-]*/\w[\w.:-]*$`)
 	// serverProgram matches a command whose arguments go straight to a model server.
@@ -42,14 +40,14 @@ func valuesOf(command, flags []string) (values []string) {
 	return values
 }
 
-// Paths returns the files and directories that must exist for a server to start. It leaves out
-// those with a placeholder.
+// Paths returns the files and directories that a server reads at its start. They may have
+// placeholders.
 func Paths(command []string) (paths []string) {
 	if len(valuesOf(command, downloadFlags)) > 0 {
 		return nil
 	}
 	for _, value := range valuesOf(command, slices.Concat(modelFlags, otherFlags)) {
-		if path.IsAbs(value) && !placeholder.MatchString(value) {
+		if path.IsAbs(value) {
 			paths = append(paths, path.Clean(value))
 		}
 	}

@@ -54,6 +54,16 @@ func TestInstall_GeneratedFiles(t *testing.T) {
 	}
 }
 
+// /proc stands for a share, because every Linux host has it mounted.
+func TestMountDependencies_OfWeights(t *testing.T) {
+	want := []string{"Wants=proc.mount", "After=proc.mount"}
+	for _, path := range []string{"/proc/models/chat", "/proc/models/{version}", "/proc/{name}/{digest}.gguf"} {
+		if got := mountDependencies(nil, []string{"vllm", "serve", path}); !slices.Equal(got, want) {
+			t.Errorf("%s: got %q, want %q", path, got, want)
+		}
+	}
+}
+
 func TestWritablePaths(t *testing.T) {
 	o := config.Options{
 		DataDir: "/var/lib/hanode",

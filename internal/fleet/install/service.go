@@ -46,7 +46,7 @@ func (in *installation) addDropIns(stderr io.Writer) error {
 	if err := in.addRuntimeDropIn(stderr); err != nil {
 		return err
 	}
-	var settings, dependencies []string
+	var settings []string
 	if len(o.Child.Command) > 0 {
 		to := filepath.Join(dropInDir, "gpu.conf")
 		if _, err := os.Stat(to); err != nil { // an existing one may have been edited
@@ -67,12 +67,7 @@ func (in *installation) addDropIns(stderr io.Writer) error {
 		// node down.
 		settings = append(settings, "ReadWritePaths="+strconv.Quote("-"+strings.ReplaceAll(dir, "%", "%%")))
 	}
-	for _, path := range slices.Concat(writable, weights.Paths(hostCommand(o))) {
-		if point, _ := backupstore.MountOf(path); point != "/" {
-			mount := unit.UnitNamePathEscape(point) + ".mount"
-			dependencies = append(dependencies, "Wants="+mount, "After="+mount)
-		}
-	}
+	dependencies := mountDependencies(writable, hostCommand(o))
 	if daemon := in.variable(provision.WeightsDaemonVariable); daemon != "" && in.unit != HostUnit {
 		dependencies = append(dependencies, "Wants=hanode-weights@%i.service")
 		settings = append(settings, weightsDaemonSettings(daemon)...)
@@ -91,6 +86,18 @@ func (in *installation) addDropIns(stderr io.Writer) error {
 		in.files[to] = []byte(strings.Join(lines, "\n") + "\n")
 	}
 	return nil
+}
+
+// mountDependencies returns the lines that start a unit after the mounts that it writes to, and
+// after those that hold its server's weights.
+func mountDependencies(writable, command []string) (lines []string) {
+	for _, path := range slices.Concat(writable, weights.Paths(command)) {
+		if point, _ := backupstore.MountOf(path); point != "/" {
+			mount := unit.UnitNamePathEscape(point) + ".mount"
+			lines = append(lines, "Wants="+mount, "After="+mount)
+		}
+	}
+	return lines
 }
 
 // gpuGroupSettings returns the lines that give a unit the devices of AMD and Intel GPUs. They name
