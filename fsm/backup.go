@@ -13,11 +13,11 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// rebase makes the state of a backup one of the live cluster: sessions, groups
-// and models are the backup's; members, instances, cluster id and the leases
-// are the live ones. Rollouts end without a trace: the instances are brought to what
-// their groups want then. A backup knows nothing of the leases that run now, so none
-// of them may look vacant or expired afterwards.
+// rebase turns the state of a backup into a state of the live cluster. Sessions, groups and models
+// come from the backup. Members, instances, the cluster ID and the leases stay as they are, and in a
+// fleet, so does the version that each group requires. Rollouts are dropped, and the instances then
+// load what their groups require. A backup knows nothing of the current leases, so none of them may
+// look vacant or expired afterward.
 type rebase struct {
 	tx   *bolt.Tx
 	live *view

@@ -146,3 +146,27 @@ func TestRebasedKeepsEpochsGrowing(t *testing.T) {
 		t.Errorf("not live: %v", g)
 	}
 }
+
+// A server that reports no digest is eligible only while its version is registered.
+func TestRestoreOfABackup_KeepsTheVersionOfANewerGroup(t *testing.T) {
+	h, data := backedUp(t)
+	live, _, _, _ := liveCluster(t)
+	required := &pb.ModelRef{Name: "m", Version: "2"}
+	require := configure("new", nil)
+	require.GetConfigureGroup().DesiredModel = required
+	must(t, live, registerModel("m", "2", digestA), registerModel("m", "20", digestA), require)
+	applied, _ := live.Applied()
+
+	h.Backup, h.Index, h.Term = true, applied+1, 4
+	if err := restore(live, h, data); err != nil {
+		t.Fatal(err)
+	}
+	if g, _ := live.Group("new"); g.GetDesiredModel().GetVersion() != required.GetVersion() {
+		t.Errorf("the group requires %v, want %v", g.GetDesiredModel(), required)
+	}
+	for version, want := range map[string]bool{"1": true, "2": true, "20": false} {
+		if _, registered := live.Model("m", version); registered != want {
+			t.Errorf("version %s is registered: %v, want %v", version, registered, want)
+		}
+	}
+}
