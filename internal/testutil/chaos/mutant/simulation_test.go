@@ -225,7 +225,7 @@ var simulationMutants = []Mutant{
 	},
 }
 
-// TestSimulationCatches runs CI's comparison with the scorecard for each mutant.
+// TestSimulationCatches runs the comparison with the scorecard for each mutant.
 func TestSimulationCatches(t *testing.T) {
 	if !*refute {
 		t.Skip("takes half an hour: run make simulate-mutants when the simulation's judge has changed")
