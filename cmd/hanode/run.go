@@ -202,7 +202,7 @@ func runNode(ctx context.Context, o config.Options, stdout, stderr io.Writer) er
 	}
 	notifyReady(cfg.Logger)
 	running, stopWatching := r.Watch(ctx, n)
-	stopWatchdog := feedWatchdog(r.PID(), func() { n.Leader() }) // what /livez does: it needs no disk and no quorum
+	stopWatchdog := feedWatchdog(r.Watchdog, func() { n.Leader() }) // what /livez does: it needs no disk and no quorum
 	stopEarly := context.AfterFunc(running, stopWatchdog)
 	err = serve(running, n, server, r)
 	stopEarly()

@@ -10,8 +10,6 @@ import (
 	"log/slog"
 	"net"
 	"os"
-	"strconv"
-	"strings"
 	"sync"
 	"time"
 
@@ -19,6 +17,7 @@ import (
 	"github.com/prometheus/procfs"
 
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/hanode/reloader"
 )
 
 // notifyReady tells systemd, if it started this process with Type=notify, that the node has opened
@@ -40,19 +39,17 @@ func notifyReady(log *slog.Logger) {
 // watchdogPings is the number of pings in one WatchdogSec.
 const watchdogPings = 15
 
-// feedWatchdog keeps systemd from restarting the service for as long as alive returns. mainPID is
-// the process that systemd started, whose initial environment has the settings even after a reload.
+// feedWatchdog keeps systemd from restarting the service for as long as alive returns.
 //
 // stop turns the watchdog off, and the next process turns it on again. A handover has its own
 // timeouts, and the next process may be a release that sends no pings.
-func feedWatchdog(mainPID int, alive func()) (stop func()) {
-	socket, timeout := watchdogOf(mainPID)
-	if socket == "" || timeout <= 0 {
+func feedWatchdog(watchdog reloader.Watchdog, alive func()) (stop func()) {
+	if watchdog.Socket == "" || watchdog.Timeout <= 0 {
 		return func() {}
 	}
 	setTimeout := func(d time.Duration) {
 		// A lost message is harmless, because the next one repeats it.
-		if conn, err := net.Dial("unixgram", socket); err == nil {
+		if conn, err := net.Dial("unixgram", watchdog.Socket); err == nil {
 			_ = conn.SetWriteDeadline(time.Now().Add(time.Second))
 			_, _ = fmt.Fprintf(conn, "WATCHDOG_USEC=%d\nWATCHDOG=1", d.Microseconds())
 			_ = conn.Close()
@@ -62,7 +59,7 @@ func feedWatchdog(mainPID int, alive func()) (stop func()) {
 	var pinging sync.WaitGroup
 	pinging.Go(func() {
 		defer setTimeout(0)
-		for disk := (diskWaits{}); ctx.Err() == nil; _ = retry.Sleep(ctx, timeout/watchdogPings) {
+		for disk := (diskWaits{}); ctx.Err() == nil; _ = retry.Sleep(ctx, watchdog.Timeout/watchdogPings) {
 			// A page fault on a stalled disk can freeze the whole process, and a restart would not
 			// help.
 			if disk.stalled(os.Getpid()) {
@@ -70,32 +67,13 @@ func feedWatchdog(mainPID int, alive func()) (stop func()) {
 				continue
 			}
 			alive()
-			setTimeout(timeout)
+			setTimeout(watchdog.Timeout)
 		}
 	})
 	return func() {
 		cancel()
 		pinging.Wait()
 	}
-}
-
-// watchdogOf returns the socket and the WatchdogSec that systemd has given to a process.
-func watchdogOf(pid int) (socket string, timeout time.Duration) {
-	p, err := procfs.NewProc(pid)
-	if err != nil {
-		return "", 0
-	}
-	environ, _ := p.Environ()
-	for _, variable := range environ {
-		switch name, value, _ := strings.Cut(variable, "="); name {
-		case "NOTIFY_SOCKET":
-			socket = value
-		case "WATCHDOG_USEC":
-			usec, _ := strconv.ParseInt(value, 10, 64)
-			timeout = time.Duration(usec) * time.Microsecond
-		}
-	}
-	return socket, timeout
 }
 
 // diskWaits has the context switch count of each thread that was in uninterruptible sleep at the

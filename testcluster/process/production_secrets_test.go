@@ -60,11 +60,13 @@ func TestProduction_ApplySecrets(t *testing.T) {
 	s.on(1, "hanode install --restart hanode@chat-1; hanode install --restart hanode@own-1")
 	expectSeen("chat", "plantedChat")
 	expectSeen("own", "plantedOwn")
+	s.awaitWatchdogPing(1, "hanode@chat-1")
 	s.expect(op, keyStatus(1, "shop-key"), 0, "status 200")
 
 	s.edit("s/shop: .*/web: [client-key-web]}/")
 	s.on(op, "echo plantedNextKey >prod/chat-key")
 	s.converge("")
+	s.awaitWatchdogPing(1, "hanode@chat-1") // it has been reloaded
 	s.expect(op, keyStatus(1, "shop-key"), 0, "status 401")
 	s.expect(op, keyStatus(1, "client-key-web"), 0, "status 200")
 	expectSeen("chat", "plantedChat")
@@ -75,4 +77,13 @@ func TestProduction_ApplySecrets(t *testing.T) {
 	s.expect(op, keyStatus(1, "client-key-web"), 0, "status 200")
 	load.proceed()
 	load.stop()
+}
+
+// awaitWatchdogPing waits until a unit has told systemd once more that it is alive, without a restart.
+func (s *site) awaitWatchdogPing(host int, unit string) {
+	s.t.Helper()
+	lastPing := "systemctl show -P WatchdogTimestampMonotonic " + unit
+	before := s.on(host, lastPing)
+	s.await(host, "echo pinged=$(($("+lastPing+") > "+before+"))", "pinged=1")
+	s.expect(host, "systemctl show -p NRestarts "+unit, 0, "NRestarts=0")
 }

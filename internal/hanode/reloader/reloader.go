@@ -22,6 +22,7 @@
 package reloader
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -92,6 +93,7 @@ type handover struct {
 	Options *config.Options
 	// GateServes is set by an application gate that serves until the next one takes over.
 	GateServes bool
+	Watchdog   Watchdog `json:",omitzero"`
 }
 
 // Reloader takes a node over from the previous process, and passes it to the next.
@@ -104,6 +106,8 @@ type Reloader struct {
 	// Environ is the environment without node.env, which the next process reads again. It may be
 	// nil.
 	Environ []string
+	// Watchdog is zero without systemd.
+	Watchdog Watchdog
 	// server is nil unless this node starts its model server.
 	server *child.Child
 	// identity is the serverIdentity of this process.
@@ -134,12 +138,13 @@ type contextKey struct{}
 // New returns the Reloader of this process, and the arguments without reload.Flag.
 func New(args []string) (r *Reloader, rest []string, err error) {
 	if len(args) == 0 || args[0] != reload.Flag {
-		return &Reloader{Process: reload.First()}, args, nil
+		return &Reloader{Process: reload.First(), Watchdog: watchdogOf(os.Getpid())}, args, nil
 	}
 	r = &Reloader{}
 	r.Process, err = reload.Inherit(&r.previous)
 	if err == nil {
 		priority.Inherit(r.previous.Nice)
+		r.Watchdog = cmp.Or(r.previous.Watchdog, watchdogOf(r.PID()))
 	}
 	return r, args[1:], err
 }
@@ -389,6 +394,7 @@ func (r *Reloader) start(ctx context.Context, req reloadRequest, checkReply *str
 		DataDir:        r.options.DataDir,
 		Nice:           priority.Original(),
 		Server:         r.released,
+		Watchdog:       r.Watchdog,
 	}
 	if r.server != nil {
 		h.Spare = r.server.SpareState()
