@@ -18,6 +18,8 @@ var (
 	// With one of downloadFlags, llama.cpp's --model is where it saves the model.
 	downloadFlags = []string{"-mu", "--model-url", "-hf", "--hf-repo"}
 
+	// placeholder matches what a node replaces with a model's version.
+	placeholder = regexp.MustCompile(`\{(?:name|version|digest)\}`)
 	// hubName matches a repository such as Qwen/Qwen3-8B.
 	hubName = regexp.MustCompile(`^\w[\w.-]*/\w[\w.:-]*$`)
 	// serverProgram matches a command whose arguments go straight to a model server.
@@ -40,9 +42,14 @@ func valuesOf(command, flags []string) (values []string) {
 	return values
 }
 
-// Paths returns the files and directories that a server reads at its start. They may have
-// placeholders.
-func Paths(command []string) (paths []string) {
+// Paths returns the files and directories that must exist for a server to start. It leaves out
+// those with a placeholder.
+func Paths(command []string) []string {
+	return slices.DeleteFunc(PathPatterns(command), placeholder.MatchString)
+}
+
+// PathPatterns is Paths, including those with a placeholder.
+func PathPatterns(command []string) (paths []string) {
 	if len(valuesOf(command, downloadFlags)) > 0 {
 		return nil
 	}

@@ -14,7 +14,7 @@ func TestCommands(t *testing.T) {
 	}{
 		{"/opt/bin/vllm serve /srv/m/ --tokenizer=/srv/t", "/srv/m /srv/t", "", true},
 		{"vllm serve Qwen/Qwen3-8B --served-model-name a/b", "", "Qwen/Qwen3-8B", true},
-		{"vllm serve /srv/{version}", "/srv/{version}", "", true},
+		{"vllm serve /srv/{version}", "", "", true},
 		{"python3 -m sglang.launch_server --model-path org/m", "", "org/m", true},
 		{"llama-server -hf org/m:Q4_0 -m /srv/saved.gguf", "", "org/m:Q4_0", true},
 		{"llama-server -mu https://hub.example/m.gguf?token=secret", "", "https://hub.example/m.gguf", true},

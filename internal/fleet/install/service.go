@@ -91,7 +91,7 @@ func (in *installation) addDropIns(stderr io.Writer) error {
 // mountDependencies returns the lines that start a unit after the mounts that it writes to, and
 // after those that hold its server's weights.
 func mountDependencies(writable, command []string) (lines []string) {
-	for _, path := range slices.Concat(writable, weights.Paths(command)) {
+	for _, path := range slices.Concat(writable, weights.PathPatterns(command)) {
 		if point, _ := backupstore.MountOf(path); point != "/" {
 			mount := unit.UnitNamePathEscape(point) + ".mount"
 			lines = append(lines, "Wants="+mount, "After="+mount)
