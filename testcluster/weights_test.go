@@ -255,6 +255,7 @@ func TestWeights_StreamsContinueOnlyOnTheirOwn(t *testing.T) {
 
 	t.Run("a failover prefers the same", func(t *testing.T) {
 		withWeights(t, unbalanced, func(c *weighedCluster) {
+			c.standbys[0].Stop()
 			c.standbys[0].Config().Instances[0].Tags = &pb.InstanceTags{Priority: 1}
 			c.restart(c.standbys[0], newWeights)
 			_, epoch := c.WaitPrimary(0)
