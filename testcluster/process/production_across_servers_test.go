@@ -55,7 +55,8 @@ func TestRanksOnHosts_Servers(t *testing.T) {
 			}{
 				{"kill the worker", 2, "KILL", launcher, "rank 1 on 10.0.0.2: killed"},
 				{"kill the worker's engine", 2, "KILL", engine, "rank "},
-				{"kill the head", 1, "KILL", launcher, "rank 0: killed"},
+				// The node may find the port closed before the process has exited.
+				{"kill the head", 1, "KILL", launcher, "rank 0: killed|connection refused"},
 				{"stop the worker", 2, "STOP", launcher + "; " + engine, ""},
 			} {
 				before := []string{s.on(1, engine), s.on(2, engine)}
@@ -69,7 +70,7 @@ func TestRanksOnHosts_Servers(t *testing.T) {
 					noticed.Round(time.Millisecond), time.Since(timeOf(t, began)).Round(time.Second),
 					s.on(operatorHost, "hactl history big -o wide | grep -m1 crashed"))
 				// The time depends on the machine's load, but the reason shows what has stopped the head.
-				s.expect(operatorHost, "hactl history big -o wide | grep -m1 crashed", 0, fault.history)
+				s.expect(operatorHost, "hactl history big -o wide | grep -m1 crashed | grep -E '"+fault.history+"'", 0)
 				for i, old := range before {
 					if now := s.on(i+1, engine); now == old || strings.Contains(now, "\n") {
 						t.Errorf("%s: host %d had the engine %s, and has %q", fault.name, i+1, old, now)

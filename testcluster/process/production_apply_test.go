@@ -172,7 +172,7 @@ func TestProduction_ApplyInterrupted(t *testing.T) {
 		// In odd rounds its ssh lives on.
 		r := s.try(
 			op,
-			fmt.Sprintf("timeout %s -s KILL %.2f %s >killed 2>&1 </dev/null; :",
+			fmt.Sprintf("timeout --preserve-status %s -s KILL %.2f %s >killed 2>&1 </dev/null; :",
 				[]string{"", "--foreground"}[round%2], after.Seconds()+0.01, applyNow),
 		)
 		if r.code == 0 { // it was faster
