@@ -119,7 +119,8 @@ func (g *Gate) engineFailed(call *call, dest target, res *http.Response) bool {
 	health := g.sideChannel(dest, res.Request).Health(res.Request.Context())
 
 	// A server that blocks while it works misses the check. The pool knows whether it hangs.
-	mayBeBusy := dest.balanced && health == http.StatusGatewayTimeout
+	timedOut := health == http.StatusGatewayTimeout
+	mayBeBusy := timedOut && dest.balanced && g.pools[call.Group].Works(dest.name(g.cfg.Node))
 	if health == http.StatusOK || mayBeBusy {
 		return false
 	}

@@ -195,6 +195,12 @@ func (p *Pool) Silent(node string) bool {
 // Accepts reports whether a current report says that a node's server takes requests.
 func (p *Pool) Accepts(node string) bool { return p.Report(node).Accepting && !p.Silent(node) }
 
+// Works reports whether a node's server takes requests, and is not ejected.
+func (p *Pool) Works(node string) bool {
+	server := balance.Server{Node: node, Report: p.Report(node)}
+	return server.Accepting && p.isWorking(server)
+}
+
 // GateLost reports whether another node's gate has failed to send its report. That is the same test
 // as Silent, with a longer timeout.
 func (p *Pool) GateLost(node string) bool {
