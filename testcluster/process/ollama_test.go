@@ -90,11 +90,11 @@ func ollamaFaults(t *testing.T) {
 	)
 	play(t, []act{
 		{"load", o.load},
+		{"runner frozen idle", o.runnerFrozen}, // it needs a canary, which no server gets soon after an answer
 		{"an answer through a gate", o.answers},
 		{"switchover with an answer under way", o.switchover},
 		{"runner frozen at work", o.runnerFrozenAtWork},
 		{"server killed", o.serverKilled},
-		{"runner frozen idle", o.runnerFrozen},
 		{"server frozen", o.serverFrozen},
 		{"runner killed", o.runnerKilled},
 		{"runner killed, its model gone", o.runnerLost},
