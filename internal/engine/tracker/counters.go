@@ -24,6 +24,8 @@ type counters struct {
 	readAt time.Duration
 	// emptyAt is when a reading last showed no request of a client.
 	emptyAt time.Duration
+	// listedClients is set if the engine had a client's request when it last reported its requests.
+	listedClients bool
 	// changedAt is when a reading last showed that a prompt may have begun.
 	changedAt time.Duration
 	// turnedAt is when a reading last showed a completed request or no long queue, and turnedSteps is
@@ -82,6 +84,9 @@ func (t *Tracker) noteReading(reading preset.Progress) {
 	t.counters.unsupported = false
 	t.canary.abandoned = min(t.canary.abandoned, requests(reading))
 
+	if !reading.InStep {
+		t.counters.listedClients = t.shownClients() > 0
+	}
 	if !hadClients || t.shownClients() == 0 {
 		t.counters.emptyAt = t.now
 	}
@@ -111,7 +116,8 @@ func (t *Tracker) noteChanges(previous, reading preset.Progress) {
 	// stall changes the counts too, but is no prompt.
 	countsChanged := reading.Turnover != previous.Turnover || requests(reading) != requests(previous)
 	byCanary := !stepped && t.canary.sentAt > t.progressAt
-	if (countsChanged && !byCanary) || (readsPrompt && !stepped) || reading.Turnover == 0 {
+	hasNewRequest := (countsChanged && !byCanary) || (reading.InStep && !t.counters.listedClients)
+	if hasNewRequest || (readsPrompt && !stepped) || reading.Turnover == 0 {
 		t.counters.changedAt = t.now
 	}
 
