@@ -4,7 +4,7 @@
 // adapters and workarounds that this takes: election timing, log compaction by size, the leader's
 // barrier and the stall watchdog.
 //
-// # Assumptions about hashicorp/raft v1.7.3
+// # Assumptions about hashicorp/raft v1.8.0
 //
 // The library does not promise these. Review them before upgrading it. Each names its test, with
 // the directory if that is not this one.
@@ -38,6 +38,9 @@
 //   - raft#696, a leadership transfer can stay in progress (internal/consensus/propose
 //     TestBatcher_TransferStuck).
 //   - raft#697, a divergent log tail survives a snapshot (snapshot TestADivergentTailDoesNotLoop).
+//
+// RestoreCommittedLogs stays off. With it, NewRaft replays the log before the state machine's
+// goroutine runs, so a long log blocks it, and it skips the configurations that it has replayed.
 //
 // ADR 16 covers the appends that the transport sends itself.
 package raftnode
