@@ -67,9 +67,7 @@ func (o order) value() int64 {
 
 // keeper is the state of a keeper process.
 type keeper struct {
-	// askedToStop is set once the server has got its node's SIGTERM.
-	askedToStop atomic.Bool
-	reports     *os.File
+	reports *os.File
 	// ending begins to end everything.
 	ending sync.Once
 	// killPipe is held as long as this process lives.
@@ -146,10 +144,9 @@ func (k *keeper) keep(orders io.Reader, mark, nice, path string, argv []string) 
 	if err != nil {
 		return err
 	}
-	anyKilled := false
 	if segments != nil {
 		go func() { k.reportUnwatched(segments.run(pid)) }()
-		defer func() { segments.finish(k.askedToStop.Load() && !anyKilled) }()
+		defer segments.finish()
 	}
 	k.report("started", pid)
 	go k.obey(orders)
@@ -157,7 +154,6 @@ func (k *keeper) keep(orders io.Reader, mark, nice, path string, argv []string) 
 	for {
 		var status syscall.WaitStatus
 		ended, err := syscall.Wait4(-1, &status, 0, nil)
-		anyKilled = anyKilled || status.Signal() == syscall.SIGKILL
 		switch {
 		case errors.Is(err, syscall.ECHILD):
 			return nil // all that has ended is waited for, and nothing else is there
@@ -251,9 +247,6 @@ func (k *keeper) obey(orders io.Reader) {
 			}
 		case syscall.Signal(o.value()) == syscall.SIGKILL:
 			go k.endAll() // a lease may still be told of
-		case syscall.Signal(o.value()) == syscall.SIGTERM:
-			k.askedToStop.Store(true)
-			k.signal(syscall.SIGTERM)
 		default:
 			k.signal(syscall.Signal(o.value()))
 		}

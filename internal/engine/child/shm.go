@@ -20,8 +20,9 @@ import (
 )
 
 // A server that is killed or crashes leaves its files in /dev/shm, where they can keep it from ever
-// starting again. The keeper records which of them the server has created and mapped
-// (shm_watch.go), and the node removes those after the exit, unless another process has them open.
+// starting again. So does one that is asked to stop, if it then kills its own engine, as vLLM does.
+// The keeper records which of them the server has created and mapped (shm_watch.go), and the node
+// removes those after any exit, unless another process has them open.
 
 // shmDir has the host's POSIX shared memory. Tests use a directory of their own.
 var shmDir = "/dev/shm"

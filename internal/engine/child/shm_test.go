@@ -144,17 +144,21 @@ func TestSharedMemory_AFinishedFileStays(t *testing.T) {
 	expectFile(t, index, true)
 }
 
-func TestSharedMemory_StaysAfterAnOrderlyStop(t *testing.T) {
+func TestSharedMemory_IsRemovedAfterAPlannedStop(t *testing.T) {
 	t.Parallel()
-	// The keeper kills what a script has left behind, so that is no orderly stop.
-	for script, stays := range map[string]bool{"exec %s": true, "setsid %s & wait": false} {
-		cache := segmentOf(t, fmt.Sprint(stays))
+	for name, script := range map[string]string{
+		"exits":            "exec %s",
+		"leaves-a-worker":  "setsid %s & wait",
+		"kills-its-engine": "trap 'kill -KILL $!; wait; exit 0' TERM; setsid %s & wait",
+	} {
+		cache := segmentOf(t, name)
 		s := run(t, fmt.Sprintf(script, mapper+" 7 7<>"+cache), nil)
 		s.awaitRecord(cache, true)
 		if err := s.end(); err != nil {
 			t.Fatal(err)
 		}
-		expectFile(t, cache, stays)
+		expectFile(t, cache, false)
+		expectFile(t, string(shmRecordOf(s.dir)), false)
 	}
 }
 

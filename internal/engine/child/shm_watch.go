@@ -137,15 +137,11 @@ func (w *shmWatcher) run(server int) error {
 	}
 }
 
-// finish waits for a scan in progress, which may have seen the server just before it crashed. What a
-// server leaves in an orderly stop is meant to last.
-func (w *shmWatcher) finish(stoppedInOrder bool) {
+// finish waits for a scan in progress, which may have seen the server just before it crashed.
+func (w *shmWatcher) finish() {
 	select {
 	case w.scanning <- struct{}{}:
 	case <-time.After(shmScanPatience): // a process that is stuck in a driver blocks its maps
-	}
-	if stoppedInOrder {
-		_ = os.RemoveAll(string(w.record))
 	}
 }
 
