@@ -76,6 +76,9 @@ func (t *Tracker) WantsCanary() bool {
 
 	// After one that did not pass, the next has to wait.
 	pause := t.cfg.Idle
+	if t.fault.code == condition.Errors {
+		pause = t.errorPause()
+	}
 	if t.canary.unsupported != "" && !t.clientsComplain(t.canary.sentAt) {
 		pause = retryUnsupported * t.cfg.CanaryEvery
 	}
@@ -90,7 +93,7 @@ func (t *Tracker) WantsCanary() bool {
 		return false
 	}
 	// Clients may cause bad answers all day, so those get few canaries.
-	complaints := t.work.LastFailed && t.clientsComplain(t.canary.sentAt) && !t.within(t.canary.sentAt, t.cfg.Idle)
+	complaints := t.work.LastFailed && t.clientsComplain(t.canary.sentAt) && !t.within(t.canary.sentAt, t.errorPause())
 	return t.fault.code == condition.Errors || t.canary.retest || complaints || t.canaryIsDue()
 }
 

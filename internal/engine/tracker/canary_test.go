@@ -55,11 +55,19 @@ func TestCanary_Errors(t *testing.T) {
 		w.result = nil
 		w.becomes(ok, 0, 11*second, nil)
 	})
-	t.Run("the last server gets longer", func(t *testing.T) {
+	t.Run("the last server has nothing to lose either", func(t *testing.T) {
 		w := counting(t)
 		w.hasOthers(false)
 		w.result = errBroken
-		w.becomes(restarted, WorkTime, WorkTime+20*second, nil)
+		w.becomes(restarted, 30*second, 41*second, nil)
+	})
+
+	t.Run("a server without counters gets no longer", func(t *testing.T) {
+		w := chatting(t)
+		w.result = errBroken
+		w.seen.BadAnswers = suspiciousRun
+		w.seen.LastFailed = true
+		w.becomes(restarted, 30*second, 41*second, nil)
 	})
 	t.Run("a client's success ends them", func(t *testing.T) {
 		w := counting(t)

@@ -59,13 +59,19 @@ func (f *fault) endErrors() {
 	}
 }
 
-// failingLimit returns how long our own requests must keep failing before a restart.
-func (t *Tracker) failingLimit() time.Duration { return time.Duration(t.cfg.Canaries) * t.cfg.Idle }
+// errorPause returns the time between two canaries that get errors. An error takes no time, so a
+// server that may take long to answer needs no longer pause, unless the user has said so.
+func (t *Tracker) errorPause() time.Duration {
+	if t.cfg.IdleIsSet {
+		return t.cfg.Idle
+	}
+	return min(t.cfg.Idle, Defaults.Idle)
+}
 
-// faultNeedsRestart reports whether a restart is worth trying. A fault gets one, while another server
-// works. Errors also get further ones, because such a server is of no use meanwhile.
+// faultNeedsRestart reports whether a restart is worth trying. Wrong or slow answers get one, while
+// another server works. A server that only gives errors has nothing to lose, even if it is the last.
+// It also gets further restarts, but rarely, because the first has not helped.
 func (t *Tracker) faultNeedsRestart() bool {
-	lasted := t.now - t.fault.since
 	if t.fault.count < t.cfg.Canaries || t.mayShedProbes() {
 		return false
 	}
@@ -73,11 +79,11 @@ func (t *Tracker) faultNeedsRestart() bool {
 		return !t.fault.restarted && t.work.HasReplacement() && !t.swap.active
 	}
 
-	isLast := t.work.Replaceable != nil && !t.work.HasReplacement()
-	if t.fault.restarted || isLast {
-		return lasted >= max(t.failingLimit(), t.cfg.Prefill)
+	limit := time.Duration(t.cfg.Canaries) * t.errorPause()
+	if t.fault.restarted {
+		limit = max(limit, t.cfg.Prefill)
 	}
-	return lasted >= t.failingLimit()
+	return t.now-t.fault.since >= limit
 }
 
 // clientsComplain reports whether clients have got several bad answers in a row, the last of them

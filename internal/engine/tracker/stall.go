@@ -179,7 +179,7 @@ func (t *Tracker) restartLimit() time.Duration {
 	case !t.warm:
 		return max(WorkTime, t.workLimit())
 	case t.stall.beganIdle:
-		return t.failingLimit()
+		return t.cfg.Unanswered()
 	case t.mayBePrompt():
 		return t.workLimit()
 	}
