@@ -27,11 +27,11 @@ import (
 	"github.com/hastate/hastate/internal/engine/child"
 	"github.com/hastate/hastate/internal/engine/container"
 	"github.com/hastate/hastate/internal/engine/kinds"
+	"github.com/hastate/hastate/internal/fleet/provision"
 	"github.com/hastate/hastate/internal/hanode/config"
 	"github.com/hastate/hastate/internal/hanode/console"
 	"github.com/hastate/hastate/internal/hanode/reloader"
 	"github.com/hastate/hastate/node"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 const (
@@ -185,6 +185,9 @@ func openServer(o config.Options, log *slog.Logger, cfg child.Config) (*server, 
 	cfg.Check = s.check
 	cfg.Output = child.Lines(s.output, prefix)
 	cfg.Logger = log
+	if os.Getenv(provision.WeightsDaemonVariable) != "" {
+		cfg.Daemon = mark
+	}
 	for _, w := range c.Workers {
 		cfg.Workers = append(cfg.Workers, child.Worker{
 			NodeID: w.NodeID, Host: cmp.Or(w.Host, w.NodeID), Command: w.Command,
@@ -316,13 +319,6 @@ func serve(ctx context.Context, n *node.Node, s *server, r *reloader.Reloader) e
 		}
 	})
 	tasks.Go(func() { s.check.Run(ctx) })
-	tasks.Go(func() {
-		s.RestartWhenNeeded(ctx, func() bool {
-			g, _ := n.Machine().Group(s.group)
-			_, leader := n.Leader() // without one, the record may be stale
-			return leader == "" || g.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING
-		})
-	})
 	err := n.Run(running)
 	stopNode(nil)
 	if err == nil && s.gateFenced && errors.Is(context.Cause(ctx), node.ErrReload) {

@@ -3284,7 +3284,9 @@ type OrderRankRequest struct {
 	// What to start. Empty: the order is to stop.
 	Command []string `protobuf:"bytes,3,rep,name=command,proto3" json:"command,omitempty"`
 	// The variables of the command, as NAME=VALUE.
-	Variables     []string `protobuf:"bytes,4,rep,name=variables,proto3" json:"variables,omitempty"`
+	Variables []string `protobuf:"bytes,4,rep,name=variables,proto3" json:"variables,omitempty"`
+	// The last start gave wrong answers, so the rank's weights daemon must load its weights again.
+	ReloadWeights bool `protobuf:"varint,5,opt,name=reload_weights,json=reloadWeights,proto3" json:"reload_weights,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3345,6 +3347,13 @@ func (x *OrderRankRequest) GetVariables() []string {
 		return x.Variables
 	}
 	return nil
+}
+
+func (x *OrderRankRequest) GetReloadWeights() bool {
+	if x != nil {
+		return x.ReloadWeights
+	}
+	return false
 }
 
 type OrderRankResponse struct {
@@ -4164,12 +4173,13 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"c\n" +
 	"\x0fReportedProblem\x12-\n" +
 	"\aproblem\x18\x01 \x01(\v2\x13.hastate.v1.ProblemR\aproblem\x12!\n" +
-	"\ffleet_advice\x18\x02 \x01(\tR\vfleetAdvice\"u\n" +
+	"\ffleet_advice\x18\x02 \x01(\tR\vfleetAdvice\"\x9c\x01\n" +
 	"\x10OrderRankRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x19\n" +
 	"\bafter_id\x18\x02 \x01(\tR\aafterId\x12\x18\n" +
 	"\acommand\x18\x03 \x03(\tR\acommand\x12\x1c\n" +
-	"\tvariables\x18\x04 \x03(\tR\tvariables\"\x83\x02\n" +
+	"\tvariables\x18\x04 \x03(\tR\tvariables\x12%\n" +
+	"\x0ereload_weights\x18\x05 \x01(\bR\rreloadWeights\"\x83\x02\n" +
 	"\x11OrderRankResponse\x12\x19\n" +
 	"\border_id\x18\x01 \x01(\tR\aorderId\x12\x18\n" +
 	"\arunning\x18\x02 \x01(\bR\arunning\x12\x12\n" +

@@ -205,7 +205,7 @@ func TestAttach_Crash(t *testing.T) {
 	from = found.until(t, "ready again", from, isReady)
 	signalTo(t, pidAfter(t, s.dir, "server", first), 9)
 	found.until(t, "failed", from, func(st adapter.Status) bool {
-		return st.Gone && st.State == pb.InstanceState_INSTANCE_STATE_FAILED && strings.Contains(st.Reason, "SIGUSR1")
+		return st.Gone && st.State == pb.InstanceState_INSTANCE_STATE_FAILED && strings.Contains(st.Reason, "crash loop")
 	})
 }
 
@@ -483,7 +483,7 @@ func TestAttach_StandbyFails(t *testing.T) {
 	from = found.until(t, "ready again", from, isReady)
 	e.failed.Store(true)
 	found.until(t, "left alone", from, func(st adapter.Status) bool {
-		return st.Gone && strings.Contains(st.Reason, "SIGUSR1")
+		return st.Gone && strings.Contains(st.Reason, "crash loop")
 	})
 }
 

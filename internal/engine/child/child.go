@@ -62,9 +62,11 @@ type Config struct {
 	// RankHosts are this host and others of its cluster. A rank's network interface is the one that
 	// leads to the first of them.
 	RankHosts []string
+	// Daemon is the value of daemonVariable in the server's weights daemon, or empty if it has none.
+	Daemon string
 	// HidesSleep is set if a new adapter could not tell that the server is asleep.
 	HidesSleep bool
-	// Crashes within Window are a crash loop: then the server is left alone for a Window.
+	// Crashes within Window are a crash loop: then each start gets the longest delay.
 	Crashes int
 	Window  time.Duration
 	// StopTimeout is how long the server may take to end after SIGTERM.
@@ -193,6 +195,8 @@ type Child struct {
 	// since.
 	lastStart   time.Duration
 	startFailed bool
+	// weightsAreSuspect is set while the server's answers are wrong, until dropSuspectWeights.
+	weightsAreSuspect bool
 	// head and worker are for the ranks of a server across hosts.
 	head   headState
 	worker workerState
@@ -336,6 +340,7 @@ func (c *Child) Run(ctx context.Context) error {
 			break
 		}
 		c.stopWorkers(ctx.Err() != nil)
+		c.dropSuspectWeights()
 		if ordered {
 			c.log.Info("the model server was stopped", "reason", how.Reason)
 			continue
@@ -345,6 +350,7 @@ func (c *Child) Run(ctx context.Context) error {
 			continue
 		}
 		quote := c.noteCrash(how)
+		c.explainShortage(ctx)
 		c.cfg.Check.Soon()
 		if c.cfg.Once {
 			how.Reason += quote // the node exits with it
@@ -368,7 +374,8 @@ func (c *Child) Run(ctx context.Context) error {
 func (c *Child) rest(ctx context.Context, how *EndedError, quote string, wait time.Duration, loop bool) {
 	phase := Gone
 	again := ""
-	next := fmt.Sprintf("; restarting in %v", wait.Round(time.Millisecond))
+	due := time.Now().Add(wait)
+	next := "; restarting at " + serverlog.TimeOfDay(due)
 	if loop {
 		phase = Failed
 		advice := "crash loop, check the model server's logs"
@@ -376,13 +383,6 @@ func (c *Child) rest(ctx context.Context, how *EndedError, quote string, wait ti
 			advice += ", and whether its command stays in the foreground"
 		}
 		again = fmt.Sprintf(", %d times within %v: %s", c.cfg.Crashes, c.cfg.Window, advice)
-		next = fmt.Sprintf("; restarting in %v, or when hanode gets SIGUSR1 or the group has no primary", wait)
-		if c.isHead() {
-			next = fmt.Sprintf(
-				"; restarting in %v, or when the node of a rank restarts or the group has no primary",
-				wait,
-			)
-		}
 	}
 	c.log.Warn("the model server exited", "reason", how.Reason+quote+again+next)
 	c.mu.Lock()
@@ -400,6 +400,7 @@ func (c *Child) rest(ctx context.Context, how *EndedError, quote string, wait ti
 		s.Next = next
 	})
 	c.mu.Unlock()
+	c.history.StartsAt(due)
 	_ = retry.SleepOrWake(ctx, wait, c.again)
 }
 
@@ -460,7 +461,7 @@ func (c *Child) End(ctx context.Context, grace time.Duration, reason string) err
 }
 
 // crashed ends a life that does no work any more. That counts as an end of its own, not as one that
-// was ordered: a server that fails again and again is left alone for a while.
+// was ordered: a server that fails again and again is restarted less often.
 func (c *Child) crashed(life uint64, reason string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

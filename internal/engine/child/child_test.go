@@ -49,7 +49,7 @@ func TestRun_CrashLoop(t *testing.T) {
 		t.Errorf("it is %+v", failed)
 	}
 	s.Again()
-	s.phase(Gone, 4)
+	s.phase(Failed, 4)
 	if got := strings.Count(s.out.String(), "> life\n> last\n"); got < 4 {
 		t.Errorf("it printed %q", s.out)
 	}
@@ -64,11 +64,10 @@ func TestRestarts(t *testing.T) {
 			t.Errorf("end %d: wait %v, %t, want %v", i, wait, loop, most)
 		}
 	}
-	if wait, loop := r.ended(now, 0); wait != time.Hour || !loop {
-		t.Errorf("the last: %v, %t", wait, loop)
-	}
-	if wait, loop := r.ended(now, 0); wait != firstWait/2 || loop {
-		t.Errorf("after the loop: %v, %t", wait, loop)
+	for range 3 {
+		if wait, loop := r.ended(now, 0); wait != 30*time.Second || !loop {
+			t.Errorf("in the loop: %v, %t", wait, loop)
+		}
 	}
 	if wait, loop := r.ended(now.Add(time.Hour), 0); wait != firstWait/2 || loop {
 		t.Errorf("after the window: %v, %t", wait, loop)

@@ -24,7 +24,8 @@
 //   - node and keeper at once: as before, and the next node looks for the variable before it starts
 //     a server.
 //
-// The node then removes the shared memory that the server has left (shm.go).
+// The node then removes the shared memory that the server has left (shm.go). A weights daemon is no
+// child of the node, but its life and the server's are tied (daemon.go).
 //
 // The server has to stay in the foreground: once the process that was started ends, all others are
 // ended. It has to be a process of this host: New refuses the usual clients of those who run it

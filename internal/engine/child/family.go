@@ -53,7 +53,10 @@ func isResourceTracker(s procfs.ProcStat) bool {
 }
 
 // marked are the living processes that have a mark in their environment.
-func marked(mark string) ([]procfs.ProcStat, error) {
+func marked(mark string) ([]procfs.ProcStat, error) { return withVariable(markVariable, mark) }
+
+// withVariable are the living processes in whose environment a variable has a value.
+func withVariable(name, value string) ([]procfs.ProcStat, error) {
 	all, err := procfs.AllProcs()
 	if err != nil {
 		return nil, fmt.Errorf("list processes: %w", err)
@@ -61,7 +64,7 @@ func marked(mark string) ([]procfs.ProcStat, error) {
 	var found []procfs.ProcStat
 	for _, p := range all {
 		env, err := p.Environ()
-		if err != nil || !slices.Contains(env, markVariable+"="+mark) {
+		if err != nil || !slices.Contains(env, name+"="+value) {
 			continue // it has ended, or is somebody else's
 		}
 		if s, err := p.Stat(); err == nil {

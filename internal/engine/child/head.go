@@ -48,6 +48,8 @@ type headState struct {
 	orderID string
 	// started is set if that order is to start, and not to stop.
 	started bool
+	// reloadsWeights is set if the next order to start has the workers restart their weights daemons.
+	reloadsWeights bool
 	// stopVacating ends the drain for a worker that leaves. It is nil if there is none.
 	stopVacating context.CancelFunc
 	// waitingSince is when the head began to wait for its workers, or zero.
@@ -289,6 +291,7 @@ func (c *Child) orderStart() {
 	for _, l := range c.head.links {
 		command, _ := fill(l.Command, c.model) // New and Use have checked it
 		l.start = &peerpb.OrderRankRequest{Id: id, AfterId: c.head.orderID, Command: command}
+		l.start.ReloadWeights = c.head.reloadsWeights
 		for _, variable := range os.Environ() {
 			if own, ok := strings.CutPrefix(variable, adapter.RankVariable(l.rank, "")); ok {
 				l.start.Variables = append(l.start.Variables, own)
@@ -296,6 +299,7 @@ func (c *Child) orderStart() {
 		}
 	}
 	c.head.orderID = id
+	c.head.reloadsWeights = false
 	c.head.started = true
 	c.wakeLinks()
 }

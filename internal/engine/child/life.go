@@ -175,6 +175,7 @@ func (c *Child) supervise(ctx context.Context, l *life, outdated bool) (how *End
 			c.stop(over, l)
 		}
 	})
+	stopping.Go(func() { c.watchDaemon(over) })
 	how, released := c.follow(l)
 	patience := outputPatience
 	if released {

@@ -87,7 +87,7 @@ func TestAttach_Load(t *testing.T) {
 	}
 	// The former model is back when somebody reads why: nothing is started again then.
 	err = in.Load(ctx, version("broken"))
-	if err == nil || !strings.Contains(err.Error(), "exit code 3") || strings.Contains(err.Error(), "restarting in") {
+	if err == nil || !strings.Contains(err.Error(), "exit code 3") || strings.Contains(err.Error(), "restarting at") {
 		t.Errorf("a model that cannot be loaded: %v", err)
 	}
 	found.until(t, "ready with 8 again", found.until(t, "gone", from, isGone), readyWith("8"))

@@ -24,15 +24,15 @@ type restarts struct {
 	ends []time.Time
 }
 
-// ended notes an end and returns how long to wait. loop: it ends again and again, and is left
-// alone for a whole window. random is between 0 and 1: nodes whose servers end together do not
-// start them together.
+// ended notes an end and returns how long to wait. loop: it ends again and again. Even that waits
+// no longer than lastWait, because its cause may pass, as when another process frees the GPU.
+// random is between 0 and 1: nodes whose servers end together do not start them together.
 func (r *restarts) ended(now time.Time, random float64) (wait time.Duration, loop bool) {
 	r.ends = slices.DeleteFunc(r.ends, func(t time.Time) bool { return now.Sub(t) >= r.window })
 	r.ends = append(r.ends, now)
 	if len(r.ends) >= r.limit {
-		r.ends = nil
-		return r.window, true
+		r.ends = r.ends[len(r.ends)-r.limit:]
+		return min(lastWait, r.window), true
 	}
 	wait = retry.Delay(len(r.ends)-1, firstWait, lastWait)
 	return wait/2 + time.Duration(random*float64(wait/2)), false

@@ -65,6 +65,7 @@ func (a *attached) awaitStart(s State, now adapter.Status) adapter.Status {
 	up := s.Phase == Running && a.start.isUp(s.Life)
 	failed := now.State == pb.InstanceState_INSTANCE_STATE_DOWN || now.State == pb.InstanceState_INSTANCE_STATE_FAILED
 	a.child.noteHealth(s.Life, up, now.Reason)
+	a.child.noteAnswers(now)
 	a.child.failing.Store(up && failed)
 	if limit > 0 && lasts > limit {
 		a.child.crashed(s.Life, fmt.Sprintf("the model server was not ready within %v: %s", limit, now.Reason))

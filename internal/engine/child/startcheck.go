@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -30,8 +29,8 @@ const (
 	StartCheckTimeout = 30 * time.Second
 	// interval is the time between two checks, and failingInterval that after a failure.
 	interval, failingInterval = 5 * time.Minute, 30 * time.Second
-	// maxOutput is how much of the output is kept, and maxQuote how much of that is shown.
-	maxOutput, maxQuote = 64 << 10, 200
+	// maxQuote is how much of the output is shown.
+	maxQuote = 200
 	// gpuSeenFile is in the directory of a server whose host has shown that it has a GPU.
 	gpuSeenFile = "gpu-seen"
 )
@@ -173,34 +172,20 @@ func (c *StartCheck) execute(ctx context.Context) error {
 	}
 	defer func() { _ = lock.Close() }()
 
-	output := &outputEnd{}
-	cmd := exec.Command(c.command[0], c.command[1:]...) //nolint:gosec // it is the operator's
-	cmd.Stdout = output
-	cmd.Stderr = output
-	cmd.ExtraFiles = []*os.File{lock}
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	cmd.WaitDelay = time.Second // for a daemon that it has started, and that keeps the output open
-	if err := cmd.Start(); err != nil {
-		return fmt.Errorf("cannot run: %w", err)
-	}
-	exited := make(chan error, 1)
-	go func() { exited <- cmd.Wait() }() // it ends with the command
-
-	select {
-	case err = <-exited:
-	case <-ctx.Done():
-		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
+	output, err := runBounded(ctx, c.command, lock)
+	switch {
+	case errors.Is(err, errCannotRun):
+		return err
+	case err != nil && errors.Is(err, ctx.Err()):
 		return fmt.Errorf("has not finished within %v", c.timeout)
 	}
-	_ = syscall.Flock(int(lock.Fd()), syscall.LOCK_UN) // such a daemon has inherited the lock too
-	if errors.Is(err, exec.ErrWaitDelay) {
-		err = nil
-	}
+	// A daemon that the command has started has inherited the lock too.
+	_ = syscall.Flock(int(lock.Fd()), syscall.LOCK_UN)
 	if c.name() == NvidiaSMI {
-		return judgeNvidiaSMI(string(output.text), err)
+		return judgeNvidiaSMI(output, err)
 	}
 	if err != nil {
-		return failedCheck(err, string(output.text))
+		return failedCheck(err, output)
 	}
 	return nil
 }
@@ -235,13 +220,4 @@ func (c *StartCheck) lock(ctx context.Context) (*os.File, error) {
 		return nil, errors.New("hangs and cannot be killed, so the host may need a reboot")
 	}
 	return dir, nil
-}
-
-// outputEnd keeps the end of the output.
-type outputEnd struct{ text []byte }
-
-func (o *outputEnd) Write(p []byte) (int, error) {
-	o.text = append(o.text, p...)
-	o.text = o.text[max(len(o.text)-maxOutput, 0):]
-	return len(p), nil
 }

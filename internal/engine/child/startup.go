@@ -55,6 +55,7 @@ func (c *Child) noteHealth(life uint64, up bool, detail string) {
 		}
 		c.downSince = time.Time{}
 		c.startFailed = false
+		c.history.SetShortage(nil)
 		c.endTurn()
 	}
 }

@@ -75,6 +75,7 @@ func (c *Child) Obey(sender string, order *peerpb.OrderRankRequest) (*peerpb.Ord
 	case c.rankIsGone() && w.vacating == 0:
 		w.orderID = order.GetId()
 		w.exit = ""
+		c.weightsAreSuspect = order.GetReloadWeights()
 		c.set(func(*State) { w.due = order })
 	}
 
@@ -121,6 +122,11 @@ func (c *Child) work(ctx context.Context) {
 		if c.now == nil && ctx.Err() != nil {
 			c.mu.Unlock()
 			return
+		}
+		if c.weightsAreSuspect {
+			c.mu.Unlock()
+			c.dropSuspectWeights()
+			continue
 		}
 		how, ordered, started := c.launch(ctx)
 		if !started {

@@ -64,6 +64,10 @@ type Log struct {
 	inService bool
 	// crashes are those that Problems counts. A reload forgets them, since it may bring the fix.
 	crashes []Event
+	// shortage is why the last start failed, or nil.
+	shortage *Shortage
+	// nextStart is zero unless the node waits to start the server at that time.
+	nextStart time.Time
 }
 
 // Started records that the node has started the server's process.
@@ -72,6 +76,7 @@ func (l *Log) Started() {
 	defer l.mu.Unlock()
 	l.history.Starts++
 	l.history.UpSince = time.Now()
+	l.nextStart = time.Time{}
 }
 
 // Stopped records an exit that the node has ordered.
@@ -167,10 +172,15 @@ func (l *Log) Adopt(history History) {
 	l.history = history
 }
 
-// Problems has one if the server of a group on a node has crashed repeatedly.
+// Problems returns those of the server of a group on a node.
 func (l *Log) Problems(group, node string) []problem.Problem {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	return slices.Concat(l.shortageProblems(group, node), l.crashProblems(group, node))
+}
+
+// crashProblems has one if the server has crashed repeatedly. mu must be held.
+func (l *Log) crashProblems(group, node string) []problem.Problem {
 	l.crashes = slices.DeleteFunc(l.crashes, func(e Event) bool { return time.Since(e.At) >= crashWindow })
 	if len(l.crashes) < repeatedCrashes {
 		return nil

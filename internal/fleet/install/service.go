@@ -116,7 +116,7 @@ func weightsDaemonSettings(command string) []string {
 	return []string{
 		// A changed drop-in restarts the unit, and the daemon with it. It must not keep the old weights.
 		fmt.Sprintf("# The command of its weights daemon has the SHA-256 %x.", sha256.Sum256([]byte(command))),
-		// SGLang kills itself if /proc does not show its daemon.
+		// The node watches the daemon in /proc. So does SGLang, which kills itself if it cannot.
 		"ProtectProc=default",
 	}
 }

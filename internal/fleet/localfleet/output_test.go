@@ -13,7 +13,7 @@ import (
 func TestExitWatcher_ReportsWhyAServerExited(t *testing.T) {
 	var reasons []string
 	log := slog.New(slog.NewTextHandler(exitWatcher(func(reason string) { reasons = append(reasons, reason) }), nil))
-	const reason = `terminated with exit code 3 (Could not import module "ap".); restarting in 1s`
+	const reason = `terminated with exit code 3 (Could not import module "ap".); restarting at 12:00:01 UTC`
 	log.Warn("a peer is unreachable", "reason", "it timed out")
 	log.Warn("the model server exited", "node", "n1", "reason", reason)
 	if !slices.Equal(reasons, []string{reason}) {
@@ -31,7 +31,7 @@ func TestLastError_SkipsThePointerToTheHelp(t *testing.T) {
 }
 
 func TestExitCause(t *testing.T) {
-	first := exitCause("exit code 2 after 15ms: no such flag; restarting in 1.2s")
+	first := exitCause("exit code 2 after 15ms: no such flag; restarting at 12:00:02 UTC")
 	again := exitCause("exit code 2 after 1.5s: no such flag, 5 times within 10m0s: crash loop")
 	if first != again || first == exitCause("exit code 2 after 15ms: out of memory") {
 		t.Errorf("got %q and %q", first, again)

@@ -63,6 +63,7 @@ const (
 const (
 	ServerDoesNotExit     Code = "server-does-not-exit"
 	ServerCheckFails      Code = "server-check-fails"
+	ServerOutOfMemory     Code = "server-out-of-memory"
 	ServerCrashLoop       Code = "server-crash-loop"
 	ServerWrongAnswers    Code = "server-wrong-answers"
 	ServerStalled         Code = "server-stalled"
@@ -139,7 +140,7 @@ type kind struct {
 var (
 	diskTrouble   = []Code{DiskFull, DiskFailed, DiskStalled, DiskSlow}
 	nodeTrouble   = and(diskTrouble, HostUnreachable, NodeUnreachable, LinkCut, NodeSuspended, StateDiverged)
-	serverLost    = []Code{HostUnreachable, NodeUnreachable, ServerDoesNotExit, ServerCrashLoop}
+	serverLost    = []Code{HostUnreachable, NodeUnreachable, ServerDoesNotExit, ServerOutOfMemory, ServerCrashLoop}
 	serverTrouble = and(serverLost,
 		ServerWrongAnswers, ServerStalled, ServerUnresponsive, ServerErrors, ServerSlow, ServerNotReady)
 )
@@ -188,7 +189,8 @@ var catalog = []kind{
 
 	{code: ServerDoesNotExit},
 	{code: ServerCheckFails},
-	{code: ServerCrashLoop, follows: []Code{ServerCheckFails}},
+	{code: ServerOutOfMemory},
+	{code: ServerCrashLoop, follows: []Code{ServerCheckFails, ServerOutOfMemory}},
 	{code: ServerWrongAnswers},
 	{code: ServerStalled, follows: and(serverLost, ServerWrongAnswers)},
 	{code: ServerUnresponsive, follows: and(serverLost, ServerStalled)},

@@ -1,0 +1,94 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package child
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"testing"
+
+	"github.com/hastate/hastate/internal/engine/serverlog"
+	"github.com/hastate/hastate/internal/testutil/wait"
+)
+
+const torchOutOfMemory = "torch.OutOfMemoryError: CUDA out of memory. Tried to allocate 1.31 GiB."
+
+// imitateProcessList puts an nvidia-smi on PATH that shows some lines for GPU 3.
+func imitateProcessList(t *testing.T, lines string) {
+	t.Helper()
+	dir := t.TempDir()
+	script := fmt.Sprintf("#!/bin/sh\n[ \"$3 $4\" = '-i 3' ] && printf '%s'\n", lines)
+	if err := os.WriteFile(filepath.Join(dir, NvidiaSMI), []byte(script), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
+}
+
+func (s *server) awaitProblem(pattern string) {
+	s.t.Helper()
+	wait.Until(s.t, patience, func() error {
+		if got := fmt.Sprint(s.history.Problems("chat", "n1")); !regexp.MustCompile(pattern).MatchString(got) {
+			return fmt.Errorf("the problems are %s, want %s", got, pattern)
+		}
+		return nil
+	})
+}
+
+func TestShortage_NamesTheProcessesAndTheNextTry(t *testing.T) {
+	imitateProcessList(t, "71, 512, VLLM::EngineCore\n72, 61440, /opt/env/bin/python3\n")
+	script := "CUDA_VISIBLE_DEVICES=3; [ -e $DIR/free ] || { echo " + torchOutOfMemory + "; exit 1; }; " + idle
+	s := run(t, script, func(c *Config) { c.Crashes = 1 })
+	s.awaitProblem(`lack of GPU memory, which is held by process 72 python3 \(60.0 GiB\), ` +
+		`process 71 VLLM::EngineCore \(0.5 GiB\); the next try is at \d\d:\d\d:\d\d UTC.*stop what`)
+
+	if err := os.WriteFile(filepath.Join(s.dir, "free"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	s.Again()
+	s.awaitProblem("the next try is running")
+	attachTo(t, s)
+	s.awaitProblem(`^\[\]$`)
+}
+
+func TestShortage_EndsWithAnotherFailure(t *testing.T) {
+	imitateProcessList(t, "")
+	script := "CUDA_VISIBLE_DEVICES=3; [ -e $DIR/free ] || echo " + torchOutOfMemory + "; exit 1"
+	s := run(t, script, func(c *Config) { c.Crashes = 1 })
+	s.awaitProblem("lack of GPU memory; the next try is at .*see what else uses its GPU")
+
+	if err := os.WriteFile(filepath.Join(s.dir, "free"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	s.Again()
+	s.awaitProblem(`^\[\]$`)
+}
+
+func TestOutOfGPUMemory(t *testing.T) {
+	for output, want := range map[string]bool{
+		torchOutOfMemory: true,
+		"torch.AcceleratorError: CUDA error: out of memory":                                                   true,
+		"ValueError: Free memory on device cuda:0 (1.2/139.8 GiB) on startup is less than desired GPU memory": true,
+		"ValueError: No available memory for the cache blocks. Try increasing `gpu_memory_utilization`":       true,
+		"RuntimeError: Not enough memory. Please try to increase --mem-fraction-static.":                      true,
+		"allocating 4403.49 MiB on device 0: cudaMalloc failed: out of memory":                                true,
+		"RuntimeError: DefaultCPUAllocator: can't allocate memory":                                            false,
+		"using CUDA\nfatal error: runtime: out of memory":                                                     false,
+		"torch.AcceleratorError: CUDA error: device-side assert triggered":                                    false,
+	} {
+		if got := outOfGPUMemory.MatchString(output); got != want {
+			t.Errorf("%q: got %v, want %v", output, got, want)
+		}
+	}
+}
+
+func TestParseGPUProcesses(t *testing.T) {
+	got := parseGPUProcesses("WARNING: infoROM is corrupted\n" +
+		"7, 100, /usr/bin/python3\n8, [N/A], [Not Found]\n7, 50, /usr/bin/python3\n9, 1, /opt/a\x1b --key=a/secret\n")
+	want := []serverlog.GPUProcess{{PID: 7, Name: "python3", MiB: 150}, {PID: 8}, {PID: 9, Name: "a ", MiB: 1}}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %#v, want %#v", got, want)
+	}
+}
