@@ -73,6 +73,8 @@ func TestProduction_WeightsDaemon(t *testing.T) {
 		t.Error("a crash of the server has restarted the daemon")
 	}
 	s.on(1, "test -e /dev/shm/weights-v1")
+	restartsServer(func() { s.on(1, "kill -KILL "+daemon()) })
+	s.expect(operatorHost, "hactl history chat", 0, "its weights daemon has exited")
 	if !restartsServer(func() { s.edit(`s/ROUND: "0"/ROUND: "1"/`); s.converge("") }) {
 		t.Error("a change of the server alone has restarted the daemon")
 	}

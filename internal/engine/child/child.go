@@ -326,6 +326,7 @@ func (c *Child) Run(ctx context.Context) error {
 			s.Reason = "the model server has not been started yet"
 		})
 		c.removeSharedMemory(c.cfg.Mark)
+		c.awaitFreeMemory(ctx)
 	}
 	if c.IsWorker() {
 		c.work(ctx)

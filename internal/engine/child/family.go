@@ -52,6 +52,17 @@ func isResourceTracker(s procfs.ProcStat) bool {
 		strings.HasPrefix(args[len(args)-1], "from multiprocessing.resource_tracker import main")
 }
 
+// isExiting reports whether a process has begun to exit, and has not been reaped.
+func isExiting(pid int) bool {
+	const exiting = 0x4 // PF_EXITING
+	p, err := procfs.NewProc(pid)
+	if err != nil {
+		return false
+	}
+	s, err := p.Stat()
+	return err == nil && s.Flags&exiting != 0
+}
+
 // marked are the living processes that have a mark in their environment.
 func marked(mark string) ([]procfs.ProcStat, error) { return withVariable(markVariable, mark) }
 

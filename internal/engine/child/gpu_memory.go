@@ -7,17 +7,23 @@ import (
 	"os"
 	"path"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/engine/serverlog"
 )
 
 const (
 	// queryTimeout is how long nvidia-smi may delay a restart.
 	queryTimeout = 5 * time.Second
+	// releasePatience is how long a start waits for an exiting process to free its GPU memory. It may
+	// be another program's, and stuck.
+	releasePatience = 15 * time.Second
+	releaseInterval = 250 * time.Millisecond
 	// maxProcessName is how much of a process's name is shown.
 	maxProcessName = 40
 )
@@ -35,6 +41,15 @@ var (
 	// gpuProcessLine matches a process's ID, MiB and name. The last two may be a remark such as [N/A].
 	gpuProcessLine = regexp.MustCompile(`(?m)^(\d+), ([^,\n]*), (.*)$`)
 )
+
+// awaitFreeMemory waits until no exiting process holds memory on the server's GPUs. It must follow
+// clear, which cannot see such a process: the environment is the first thing that it gives up, and
+// the GPU the last. A keeper needs no help, because it waits until each process has been reaped.
+func (c *Child) awaitFreeMemory(ctx context.Context) {
+	retry.PollFor(ctx, releasePatience, releaseInterval, func() bool {
+		return !slices.ContainsFunc(c.gpuProcesses(ctx), func(p serverlog.GPUProcess) bool { return isExiting(p.PID) })
+	})
+}
 
 // explainShortage follows a crash. It records whether that was a start which ran out of GPU memory,
 // and which processes hold the memory.
@@ -54,7 +69,7 @@ func (c *Child) explainShortage(ctx context.Context) {
 // shows them.
 func (c *Child) gpuProcesses(ctx context.Context) []serverlog.GPUProcess {
 	gpus := gpusOf(c.cfg.Command, os.Environ())
-	if len(gpus) == 0 || c.cfg.Check.Failure() != "" { // with a broken driver, each query may hang
+	if len(gpus) == 0 || ctx.Err() != nil || c.cfg.Check.Failure() != "" { // with a broken driver, each query may hang
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"syscall"
 	"testing"
 
 	"github.com/hastate/hastate/internal/engine/serverlog"
@@ -64,6 +65,48 @@ func TestShortage_EndsWithAnotherFailure(t *testing.T) {
 	}
 	s.Again()
 	s.awaitProblem(`^\[\]$`)
+}
+
+// A process that is not reaped stands in for one whose driver takes long to free its memory.
+func TestStart_WaitsForTheMemoryOfAnExitingProcess(t *testing.T) {
+	dir := t.TempDir()
+	list := filepath.Join(dir, "list")
+	queries := filepath.Join(dir, "queries")
+	imitateProcessList(t, fmt.Sprintf("'\"$(cat %s; echo >>%s)\"'", list, queries))
+	show := func(pid int) {
+		t.Helper()
+		if err := os.WriteFile(list, fmt.Appendf(nil, "%d, 100, python3\n", pid), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	exiting := startDaemon(t, "none")
+	signalTo(t, exiting, syscall.SIGKILL)
+	dead(t, exiting)
+
+	// expectWait lets the node ask three times, and then has a living process in place of the other.
+	expectWait := func(s *server, life uint64) {
+		t.Helper()
+		wait.Until(t, patience, func() error {
+			if asked, _ := os.ReadFile(queries); len(asked) < 3 {
+				return fmt.Errorf("it has asked %d times", len(asked))
+			}
+			return nil
+		})
+		if state, _ := s.State(); state.Life >= life {
+			t.Errorf("life %d has not waited", life)
+		}
+		show(os.Getpid())
+		s.phase(Running, life)
+		_ = os.Remove(queries)
+	}
+
+	show(exiting)
+	s := run(t, "CUDA_VISIBLE_DEVICES=3; echo $PPID >$DIR/keeper; "+idle, nil)
+	expectWait(s, 1) // what a former node has left
+
+	show(exiting)
+	signalTo(t, pid(t, s.dir, "keeper"), syscall.SIGKILL)
+	expectWait(s, 2)
 }
 
 func TestOutOfGPUMemory(t *testing.T) {

@@ -192,17 +192,14 @@ func (c *Child) supervise(ctx context.Context, l *life, outdated bool) (how *End
 		close(l.released)
 		return nil, false, false
 	}
-	none := true
-	exit, err := l.keeper.Wait()
-	ended, _ := c.State() // clear may replace the reason
-	switch {
-	case err == nil && !exit.Success(): // 0 says that no process is left
+	exit, err := l.keeper.Wait() // it fails for an adopted keeper, which is not our child
+	ended, _ := c.State()        // clear may replace the reason
+	if err == nil && !exit.Success() {
 		c.log.Warn("the hanode watchdog process failed; killing the remaining model server processes",
 			"error", exit.String())
-		none = c.clear(ctx)
-	case err != nil, c.container != nil: // an adopted keeper is not our child
-		none = c.clear(ctx)
 	}
+	allReaped := err == nil && exit.Success() && c.container == nil
+	none := allReaped || c.clear(ctx)
 	_ = l.orders.Close()
 	_ = l.reports.Close()
 	_ = l.output.Close()
@@ -233,6 +230,9 @@ func (c *Child) supervise(ctx context.Context, l *life, outdated bool) (how *End
 	c.mu.Unlock()
 	if none {
 		c.removeSharedMemory(c.cfg.Mark)
+	}
+	if !allReaped {
+		c.awaitFreeMemory(ctx)
 	}
 	return how, ordered, true
 }

@@ -29,7 +29,7 @@ func (c *Child) Metrics(group string) prometheus.Collector {
 	return &collector{
 		child:  c,
 		up:     desc("up", "1 if the model server that hanode started is running."),
-		failed: desc("failed", "1 if model server restarts are suspended after a crash loop."),
+		failed: desc("failed", "1 while the next start of the model server waits because of a crash loop."),
 		starts: desc("starts_total", "Number of model server starts."),
 		memory: desc("resident_memory_bytes",
 			"Resident memory of the model server's processes; shared memory is counted once per process."),

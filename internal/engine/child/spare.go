@@ -47,6 +47,7 @@ func (a *attached) Acquire(ctx context.Context) error {
 			return fmt.Errorf("processes of %q are still on the GPU", mark)
 		}
 		c.removeSharedMemory(mark)
+		c.awaitFreeMemory(ctx)
 	}
 	return c.gpus.sign(c.cfg.Mark)
 }
