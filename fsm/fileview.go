@@ -12,7 +12,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/hastate/hastate/internal/state"
-	"github.com/hastate/hastate/internal/state/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -128,29 +127,6 @@ func (m *Machine) Session(group, id string) (x *pb.Session, found bool, err erro
 	}
 	m.haltOn(err)
 	return x, x != nil, err
-}
-
-// AppendSession is Session for somebody who sends it on: it appends the pb.Session to b, encoded.
-// That is how the file has it, so that nothing is decoded, and no memory is allocated for its value
-// if b has room. Unless it was found, b is returned as it is.
-func (m *Machine) AppendSession(b []byte, group, id string) (_ []byte, found bool, err error) {
-	key := state.PairKey(group, id)
-	more := b
-	x, at, err := m.findSession(key)
-	switch {
-	case x != nil:
-		more, err = wire.AppendSessionFields(b, x)
-	case at.view != nil:
-		err = at.use(func(block *fileBlock) (err error) {
-			more, err = at.appendFrom(b, block.number, block.value, key)
-			return err
-		})
-	}
-	if err != nil {
-		m.haltOn(err)
-		return b, false, err
-	}
-	return more, x != nil || at.view != nil, nil
 }
 
 // inView is a session in the file as it is now.

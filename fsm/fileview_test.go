@@ -3,7 +3,6 @@
 package fsm
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"os"
@@ -14,7 +13,6 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -82,42 +80,6 @@ func TestSession_SlowDisk(t *testing.T) {
 	answers()
 	if got := <-read; got != "old<nil>" {
 		t.Errorf("read %q", got)
-	}
-}
-
-// TestAppendSession gives the same of a session wherever that is, and needs no memory for it.
-func TestAppendSession(t *testing.T) {
-	m := newMachine(t)
-	labelled := &pb.Session{
-		Group:  "g",
-		Id:     "labelled",
-		Value:  []byte("v"),
-		Labels: map[string]string{"a": "1", "b": "2"},
-	}
-	must(t, m, put("g", "plain", "old"), put("g", "deleted", "v"))
-	flush(t, m)
-	must(t, m, put("g", "plain", "new"), put("g", "empty", ""), sessions(opPut(&pb.PutRequest{Session: labelled})),
-		sessions(opDelete(&pb.DeleteRequest{Group: "g", Id: "deleted"})))
-	room := append(make([]byte, 0, 256), "before"...)
-	for _, where := range []string{"above the file", "in the file"} {
-		for id, exists := range map[string]bool{
-			"plain":    true,
-			"empty":    true,
-			"labelled": true,
-			"deleted":  false,
-			"never":    false,
-		} {
-			x, _, _ := m.Session("g", id)
-			want, _ := proto.MarshalOptions{Deterministic: true}.MarshalAppend([]byte("before"), x)
-			got, found, err := m.AppendSession(room, "g", id)
-			if err != nil || found != exists || !bytes.Equal(got, want) {
-				t.Errorf("%s, %s: %q, %v, %v, want %q", id, where, got, found, err, want)
-			}
-		}
-		if n := testing.AllocsPerRun(100, func() { _, _, _ = m.AppendSession(room, "g", "plain") }); n != 0 {
-			t.Errorf("%s: %v allocations", where, n)
-		}
-		flush(t, m)
 	}
 }
 

@@ -9,9 +9,9 @@ import (
 	"strings"
 
 	bolt "go.etcd.io/bbolt"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate/internal/state"
-	"github.com/hastate/hastate/internal/state/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -55,39 +55,22 @@ const manyPages = 16 << 10
 
 // readFrom reads it from its block.
 func (p place) readFrom(number, block []byte, key string) (*pb.Session, error) {
-	_, rec, err := p.copyFrom(nil, number, block, key)
-	if err != nil {
-		return nil, err
-	}
-	x, err := wire.TakeSession(rec)
-	if err != nil {
-		return nil, fmt.Errorf("%w: session %q, in block %d: %w", ErrDamaged, strings.Clone(key), p.block, err)
-	}
-	return x, nil
-}
-
-// appendFrom appends it to b as its block has it, encoded.
-func (p place) appendFrom(b, number, block []byte, key string) ([]byte, error) {
-	more, rec, err := p.copyFrom(b, number, block, key)
-	if err != nil {
-		return nil, err
-	}
-	return append(more[:len(b)], rec...), nil
-}
-
-// copyFrom appends all that the block has at the place to b, and returns the session in that. The
-// copy is checked: to make it gets all of the record from memory at once.
-func (p place) copyFrom(b, number, block []byte, key string) (more, rec []byte, err error) {
 	all, err := p.in(block, key)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	if p.bytes >= manyPages {
 		willNeed(all)
 	}
-	more = append(b, all...) // b says where it begins
-	rec, err = p.check(more[len(b):], number, key)
-	return more, rec, err
+	rec, err := p.check(all, number, key)
+	if err != nil {
+		return nil, err
+	}
+	x := &pb.Session{}
+	if err := proto.Unmarshal(rec, x); err != nil {
+		return nil, fmt.Errorf("%w: session %q, in block %d: %w", ErrDamaged, strings.Clone(key), p.block, err)
+	}
+	return x, nil
 }
 
 // in is what a block has at the place. Errors have a copy of key, here and below, which may then

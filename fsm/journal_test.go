@@ -445,8 +445,7 @@ func BenchmarkOpen(b *testing.B) {
 }
 
 // BenchmarkSession reads sessions of 1 KiB in this process, from all processors: what was written
-// lately, and what is in the file alone. A node reads them encoded for the streams of its clients,
-// and decoded for a single call.
+// lately, and what is in the file alone.
 func BenchmarkSession(b *testing.B) {
 	const sessions = 10_000
 	m := open(b, quiet(filepath.Join(b.TempDir(), "state.db")))
@@ -455,29 +454,20 @@ func BenchmarkSession(b *testing.B) {
 	for i := range sessions {
 		must(b, m, put("g", fmt.Sprint(i), value))
 	}
-	each := func(read func(room []byte, id string) ([]byte, bool, error)) func(*testing.B) {
-		return func(b *testing.B) {
-			b.Helper()
-			b.RunParallel(func(p *testing.PB) {
-				room := make([]byte, 0, 2*len(value))
-				for i := rand.IntN(sessions); p.Next(); i = (i + 7919) % sessions {
-					if got, found, err := read(room, strconv.Itoa(i)); !found || err != nil || len(got) < len(value) {
-						b.Errorf("session %d: %v %v", i, found, err)
-						return
-					}
+	read := func(b *testing.B) {
+		b.Helper()
+		b.RunParallel(func(p *testing.PB) {
+			for i := rand.IntN(sessions); p.Next(); i = (i + 7919) % sessions {
+				x, found, err := m.Session("g", strconv.Itoa(i))
+				if !found || err != nil || len(x.GetValue()) < len(value) {
+					b.Errorf("session %d: %v %v", i, found, err)
+					return
 				}
-			})
-			b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "reads/s")
-		}
+			}
+		})
+		b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "reads/s")
 	}
-	encoded := each(func(room []byte, id string) ([]byte, bool, error) { return m.AppendSession(room, "g", id) })
-	decoded := each(func(_ []byte, id string) ([]byte, bool, error) {
-		x, found, err := m.Session("g", id)
-		return x.GetValue(), found, err
-	})
-	b.Run("lately/encoded", encoded)
-	b.Run("lately/decoded", decoded)
+	b.Run("lately", read)
 	flush(b, m)
-	b.Run("file/encoded", encoded)
-	b.Run("file/decoded", decoded)
+	b.Run("file", read)
 }

@@ -8,9 +8,9 @@ import (
 	"sync"
 
 	bolt "go.etcd.io/bbolt"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate/internal/state"
-	"github.com/hastate/hastate/internal/state/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -132,7 +132,10 @@ func (w *journalWriter) set(at *placement, key string, x *pb.Session) error {
 	}
 	from := w.begin([]byte(key))
 	keyEnd := len(w.block)
-	block, size, err := wire.AppendSession(w.block, x)
+	size := proto.Size(x)
+	// Equal sessions must give equal bytes, because the state hash is made of them.
+	options := proto.MarshalOptions{Deterministic: true, UseCachedSize: true}
+	block, err := options.MarshalAppend(binary.AppendUvarint(w.block, uint64(size)), x) //nolint:gosec // a length
 	if err != nil {
 		return fmt.Errorf("encode session %q: %w", key, err)
 	}

@@ -104,13 +104,6 @@ func readers(id string) map[string]func(*Machine) error {
 			_, _, err := m.Session("g", id)
 			return err
 		},
-		"encoded": func(m *Machine) error {
-			b, found, err := m.AppendSession([]byte("before"), "g", id)
-			if err != nil && (found || string(b) != "before") {
-				return fmt.Errorf("it has failed, and gives %q, %v", b, found)
-			}
-			return err
-		},
 		"list": func(m *Machine) error {
 			_, err := m.Sessions(SessionQuery{Group: "g"})
 			return err

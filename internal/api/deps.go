@@ -39,8 +39,6 @@ type State interface {
 	Instances(group string) []*pb.Instance
 	History(group string, limit int) []*pb.Transition
 	Session(group, id string) (*pb.Session, bool, error)
-	// AppendSession appends it to b, encoded.
-	AppendSession(b []byte, group, id string) ([]byte, bool, error)
 	Sessions(q SessionQuery) (SessionPage, error)
 	CountSessions(q SessionQuery) (fsm.SessionTally, error)
 	SessionUsage(group string) *pb.SessionUsage

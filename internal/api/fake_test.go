@@ -10,7 +10,6 @@ import (
 	"testing"
 
 	"go.uber.org/goleak"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/fsm"
@@ -167,12 +166,6 @@ func (f *fakeState) Session(group, id string) (*pb.Session, bool, error) {
 	defer f.mu.Unlock()
 	s, ok := f.sessions[group+"/"+id]
 	return s, ok, nil
-}
-
-func (f *fakeState) AppendSession(b []byte, group, id string) ([]byte, bool, error) {
-	s, ok, _ := f.Session(group, id)
-	b, err := proto.MarshalOptions{}.MarshalAppend(b, s)
-	return b, ok, err
 }
 
 func (f *fakeState) Sessions(q SessionQuery) (SessionPage, error) {

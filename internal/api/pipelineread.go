@@ -6,9 +6,10 @@ import (
 	"context"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/state/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -117,9 +118,7 @@ func (p *pipeline) found(r pipelineRead, local *freshness) {
 	if aborted {
 		return
 	}
-	room := newBuffer()
-	defer room.free()
-	session, ok, err := p.s.appendFound(room.bytes, r.get)
+	session, ok, err := p.s.cfg.State.Session(r.get.GetGroup(), r.get.GetId())
 	if err == nil && !ok {
 		err = noSession(r.get)
 	}
@@ -127,19 +126,10 @@ func (p *pipeline) found(r pipelineRead, local *freshness) {
 		p.answer(r.id, r.size, nil, err, false)
 		return
 	}
-	room.bytes = session
-	p.reply(r.size, wire.BeginFound(make([]byte, 0, shortReply), r.id, p.s.staleness(local), len(session)), session)
-}
-
-// appendFound appends to b what a get asks for, encoded.
-func (s *Services) appendFound(b []byte, get *pb.GetRequest) (_ []byte, found bool, err error) {
-	if get.GetOffset() == 0 {
-		return s.cfg.State.AppendSession(b, get.GetGroup(), get.GetId())
+	if offset := r.get.GetOffset(); offset > 0 {
+		// Only the tail is counted while it waits, so it must not keep the whole value in memory.
+		session = proto.CloneOf(fromOffset(session, offset))
 	}
-	session, found, err := s.cfg.State.Session(get.GetGroup(), get.GetId())
-	if !found {
-		return b, false, err
-	}
-	b, err = wire.AppendSessionFields(b, fromOffset(session, get.GetOffset()))
-	return b, true, err
+	got := &pb.GetResponse{Session: session, Staleness: p.s.staleness(local)}
+	p.reply(r.size, &pb.PipelineResult{Id: r.id, Get: got})
 }

@@ -3,72 +3,44 @@
 package api
 
 import (
-	"fmt"
 	"runtime"
 	"strings"
-	"sync"
 
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/state/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-const (
-	// maxReplyBytes bounds the results of one PipelineResponse, unless a single one is larger.
-	maxReplyBytes = 1 << 20
-	// maxSpareBytes bounds a buffer that is used again: a result that waits is counted by its own
-	// size, and may be alone in it.
-	maxSpareBytes = 64 << 10
-	// shortReply is room for the result of one operation, or for that of a get without its session.
-	shortReply = 64
-)
+// maxReplyBytes bounds the results of one PipelineResponse, unless a single one is larger.
+const maxReplyBytes = 1 << 20
 
-// buffer is memory that all streams take turns with: an idle one keeps none.
-type buffer struct{ bytes []byte }
-
-var spareBuffers = sync.Pool{New: func() any { return &buffer{} }}
-
-func newBuffer() *buffer { return spareBuffers.Get().(*buffer) }
-
-// free gives it to others. Nobody may refer to its bytes any more.
-func (b *buffer) free() {
-	if cap(b.bytes) <= maxSpareBytes {
-		b.bytes = b.bytes[:0]
-		spareBuffers.Put(b)
-	}
-}
-
-// replies are the results of one PipelineResponse, encoded.
+// replies are the results of one PipelineResponse.
 type replies struct {
-	*buffer
-	// items is how many items they respond to.
-	items int
-	// size is the size that those items were counted as.
+	results []*pb.PipelineResult
+	// bytes is their encoded length.
+	bytes int
+	// size is the size that their items were counted as.
 	size int
 }
 
 // answer is the result of operations. settled: an error is that of all attempts.
 func (p *pipeline) answer(id uint64, size int, results []*pb.SessionOpResult, err error, settled bool) {
 	if err != nil {
-		p.reply(size, refusal(id, err, settled), nil)
+		p.reply(size, refusal(id, err, settled))
 		return
 	}
-	p.reply(size, wire.AppendDone(make([]byte, 0, shortReply), id, results), nil)
+	p.reply(size, &pb.PipelineResult{Id: id, Results: results})
 }
 
-// refusal is the result of an item that has failed, encoded.
-func refusal(id uint64, err error, settled bool) []byte {
+// refusal is the result of an item that has failed.
+func refusal(id uint64, err error, settled bool) *pb.PipelineResult {
 	r := &pb.PipelineResult{Id: id, Settled: settled}
 	r.Code, r.Message, r.Details = describe(err)
-	b, err := proto.Marshal(&pb.PipelineResponse{Results: []*pb.PipelineResult{r}})
-	if err != nil {
-		panic(fmt.Sprintf("api: a result whose text is UTF-8 cannot be encoded: %v", err))
-	}
-	return b
+	return r
 }
 
 // describe is what a gRPC status would carry of an error. Its message is made UTF-8, or nobody
@@ -83,22 +55,21 @@ func describe(err error) (code uint32, message string, details [][]byte) {
 	return uint32(st.Code()), strings.ToValidUTF8(st.Message(), "\uFFFD"), details
 }
 
-// reply keeps for the sender a copy of the result of an item that was counted as size. It is
-// encoded, and in two parts.
-func (p *pipeline) reply(size int, head, tail []byte) {
+// reply keeps for the sender the result of an item that was counted as size.
+func (p *pipeline) reply(size int, result *pb.PipelineResult) {
+	n := 1 + protowire.SizeBytes(proto.Size(result)) // with its tag and length
 	defer retry.Wake(p.wake)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.aborted {
 		return
 	}
-	n := len(head) + len(tail)
-	if len(p.out) == 0 || len(p.out[len(p.out)-1].bytes)+n > maxReplyBytes {
-		p.out = append(p.out, replies{buffer: newBuffer()})
+	if len(p.out) == 0 || p.out[len(p.out)-1].bytes+n > maxReplyBytes {
+		p.out = append(p.out, replies{})
 	}
 	last := &p.out[len(p.out)-1]
-	last.bytes = append(append(last.bytes, head...), tail...)
-	last.items++
+	last.results = append(last.results, result)
+	last.bytes += n
 	last.size += size
 	p.replyBytes += n
 }
@@ -116,17 +87,12 @@ func (p *pipeline) send() {
 		// The results of a log entry come one by one: whoever brings them goes first.
 		runtime.Gosched()
 		messages, end := p.take()
-		for _, results := range messages {
-			msg := &pb.PipelineResponse{LeaderAddress: p.s.leaderElsewhere()}
-			// They are sent as they are, and are its results to who decodes it.
-			msg.ProtoReflect().SetUnknown(results.bytes)
+		for _, batch := range messages {
+			msg := &pb.PipelineResponse{LeaderAddress: p.s.leaderElsewhere(), Results: batch.results}
 			if p.stream.Send(msg) != nil {
 				p.close(true)
 				return
 			}
-			// Send has encoded the message. A stats handler of gRPC could look at it later, but a
-			// node has none.
-			results.free()
 		}
 		if end {
 			return
@@ -140,9 +106,9 @@ func (p *pipeline) take() (messages []replies, end bool) {
 	messages = p.out
 	p.out = nil
 	p.replyBytes = 0
-	for _, results := range messages {
-		p.open -= results.items
-		p.bytes -= results.size
+	for _, batch := range messages {
+		p.open -= len(batch.results)
+		p.bytes -= batch.size
 	}
 	p.room.Broadcast()
 	return messages, p.aborted || (p.closed && p.open == 0)

@@ -421,10 +421,12 @@ func TestSession_PipelineReadsAreBounded(t *testing.T) {
 			synctest.Wait()
 			messages, _ := x.take()
 			waited := 0
-			for _, results := range messages {
-				got, waited = got+results.items, waited+len(results.bytes)
-				if results.items > 1 && len(results.bytes) > maxReplyBytes {
-					t.Errorf("a message has %d bytes", len(results.bytes))
+			for _, batch := range messages {
+				length := proto.Size(&pb.PipelineResponse{Results: batch.results})
+				got += len(batch.results)
+				waited += length
+				if len(batch.results) > 1 && length > maxReplyBytes {
+					t.Errorf("a message has %d bytes", length)
 				}
 			}
 			if waited > maxPipelineBytes+hastate.MaxSessionValueBytes+1024 {
@@ -437,16 +439,36 @@ func TestSession_PipelineReadsAreBounded(t *testing.T) {
 	})
 }
 
+// A tail that waits for its client is counted by its own length, so it shares no memory with the
+// whole value.
+func TestSession_PipelineTailKeepsOnlyItself(t *testing.T) {
+	r := newRig(t, "n1")
+	r.putSession(&pb.Session{Group: "default", Id: "a", Value: []byte("head, tail")})
+	whole, _, _ := r.services.cfg.State.Session("default", "a")
+	x := &pipeline{s: r.services, wake: make(chan struct{}, 1)}
+	x.room = sync.NewCond(&x.mu)
+
+	const offset = 6
+	x.found(pipelineRead{get: &pb.GetRequest{Group: "default", Id: "a", Offset: offset}}, nil)
+	messages, _ := x.take()
+	tail := messages[0].results[0].GetGet().GetSession().GetValue()
+	if string(tail) != "tail" {
+		t.Fatalf("the tail is %q", tail)
+	}
+	if &tail[0] == &whole.GetValue()[offset] {
+		t.Error("the tail keeps the whole value")
+	}
+}
+
 // TestRefusal_AnyText: that of a status need not be UTF-8.
 func TestRefusal_AnyText(t *testing.T) {
-	var got pb.PipelineResponse
-	err := proto.Unmarshal(refusal(7, status.Error(codes.Internal, "file a\xffb"), true), &got)
-	r := got.GetResults()
-	if err != nil ||
-		len(r) != 1 ||
-		r[0].GetId() != 7 ||
-		!r[0].GetSettled() ||
-		!strings.Contains(r[0].GetMessage(), "file a\uFFFDb") {
+	encoded, err := proto.Marshal(refusal(7, status.Error(codes.Internal, "file a\xffb"), true))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got pb.PipelineResult
+	err = proto.Unmarshal(encoded, &got)
+	if err != nil || got.GetId() != 7 || !got.GetSettled() || !strings.Contains(got.GetMessage(), "file a\uFFFDb") {
 		t.Errorf("%v, %v", &got, err)
 	}
 }

@@ -87,11 +87,6 @@ func (s slowState) Session(group, id string) (*pb.Session, bool, error) {
 	return s.fakeState.Session(group, id)
 }
 
-func (s slowState) AppendSession(b []byte, group, id string) ([]byte, bool, error) {
-	s.during()
-	return s.fakeState.AppendSession(b, group, id)
-}
-
 func TestStaleness(t *testing.T) {
 	r := newRig(t, "n1")
 	serving(r)

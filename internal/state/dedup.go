@@ -10,7 +10,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/state/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -87,7 +86,7 @@ func (s *State) remember(id *pb.RequestId, res *pb.Result) {
 	if w == nil {
 		return // The command itself removed the writer.
 	}
-	b, err := wire.MarshalResult(res)
+	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(res)
 	if err != nil {
 		panic(fmt.Sprintf("state: encode result: %v", err))
 	}

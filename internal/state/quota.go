@@ -4,9 +4,9 @@ package state
 
 import (
 	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/state/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -18,7 +18,7 @@ func SessionBytes(x *pb.Session) int {
 		return 0
 	}
 	key := len(x.GetGroup()) + 1 + len(x.GetId())
-	return protowire.SizeBytes(key) + protowire.SizeBytes(wire.SessionSize(x)) + checksumBytes
+	return protowire.SizeBytes(key) + protowire.SizeBytes(proto.Size(x)) + checksumBytes
 }
 
 // contentBytes is SessionBytes without the numbers, such as the revision, which grow by themselves.

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/state/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -72,7 +72,7 @@ const spareSlack = 128
 func newItem(cmd *pb.Command, deadline time.Time, done func(*pb.Result, error)) (*item, error) {
 	data, _ := spare.Get().(*[]byte)
 	var err error
-	*data, err = wire.AppendCommand((*data)[:0], cmd)
+	*data, err = proto.MarshalOptions{Deterministic: true}.MarshalAppend((*data)[:0], cmd)
 	if err != nil {
 		return nil, fmt.Errorf("encode command: %w: %w", hastate.ErrInvalid, err)
 	}

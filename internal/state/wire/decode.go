@@ -3,8 +3,6 @@
 package wire
 
 import (
-	"slices"
-
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -23,8 +21,6 @@ type Decoder struct {
 	group string
 	// unusual: the library had to help.
 	unusual bool
-	// takes: see TakeSession.
-	takes bool
 }
 
 // The parts are the messages that come together, in one allocation.
@@ -255,13 +251,6 @@ func (d *Decoder) append(b []byte, m *pb.AppendRequest) error {
 	return nil
 }
 
-// TakeSession decodes a session as proto.Unmarshal does, but takes over b: the value is a part of
-// it.
-func TakeSession(b []byte) (*pb.Session, error) {
-	x := &pb.Session{}
-	return x, (&Decoder{takes: true}).session(b, x)
-}
-
 func (d *Decoder) session(b []byte, m *pb.Session) error {
 	for len(b) > 0 {
 		f, rest := cut(b)
@@ -274,10 +263,7 @@ func (d *Decoder) session(b []byte, m *pb.Session) error {
 		case sessionOwner:
 			usual = f.setText(&m.Owner)
 		case sessionValue:
-			m.Value = slices.Clip(f.bytes)
-			if !d.takes || len(f.bytes) == 0 {
-				m.Value = append([]byte(nil), f.bytes...)
-			}
+			m.Value = append([]byte(nil), f.bytes...)
 		case sessionBaseOffset:
 			m.BaseOffset = f.number
 		case sessionModelDigest:

@@ -3,7 +3,6 @@
 package wire
 
 import (
-	"encoding/binary"
 	"unicode/utf8"
 
 	"google.golang.org/protobuf/encoding/protowire"
@@ -46,40 +45,4 @@ func (f field) setText(to *string) bool {
 	}
 	*to = string(f.bytes)
 	return true
-}
-
-// The functions below leave out a zero value, as proto3 does, but for a nested message.
-
-func sizeNumber(v uint64) int {
-	if v == 0 {
-		return 0
-	}
-	return 1 + protowire.SizeVarint(v)
-}
-
-func appendNumber(b []byte, t tag, v uint64) []byte {
-	if v == 0 {
-		return b
-	}
-	return binary.AppendUvarint(append(b, byte(t)), v)
-}
-
-func sizeBytes[T string | []byte](v T) int {
-	if len(v) == 0 {
-		return 0
-	}
-	return sizeNested(len(v))
-}
-
-func appendBytes[T string | []byte](b []byte, t tag, v T) []byte {
-	if len(v) == 0 {
-		return b
-	}
-	return append(beginNested(b, t, len(v)), v...)
-}
-
-func sizeNested(size int) int { return 1 + protowire.SizeBytes(size) }
-
-func beginNested(b []byte, t tag, size int) []byte {
-	return binary.AppendUvarint(append(b, byte(t)), uint64(size))
 }

@@ -53,17 +53,6 @@ const (
 	sessionCreateRevision = 13<<3 | varint
 	sessionWrittenAge     = 14<<3 | varint
 
-	// pb.Result
-	resultCode     = 1<<3 | varint
-	resultRevision = 3<<3 | varint
-	resultSessions = 4<<3 | delimited
-	resultIndex    = 15<<3 | varint
-
-	// pb.SessionOpResult
-	opResultRevision  = 1<<3 | varint
-	opResultEndOffset = 2<<3 | varint
-	opResultDeleted   = 3<<3 | varint
-
 	// pb.PipelineRequest
 	pipelineItems = 1<<3 | delimited
 
@@ -71,20 +60,4 @@ const (
 	itemID      = 1<<3 | varint
 	itemRequest = 2<<3 | delimited
 	itemOps     = 3<<3 | delimited
-
-	// pb.PipelineResponse
-	responseResults = 2<<3 | delimited
-
-	// pb.PipelineResult
-	replyID      = 1<<3 | varint
-	replyResults = 5<<3 | delimited
-	replyGet     = 7<<3 | delimited
-
-	// pb.GetResponse
-	getSession   = 2<<3 | delimited
-	getStaleness = 3<<3 | delimited
-
-	// pb.Staleness
-	stalenessContact = 1<<3 | varint
-	stalenessKnown   = 2<<3 | varint
 )

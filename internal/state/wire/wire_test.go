@@ -45,23 +45,16 @@ func aCommand(ops ...*pb.SessionOp) *pb.Command {
 // usual are messages that need no help of the library.
 func usual() []proto.Message {
 	return []proto.Message{
-		aSession(),
 		&pb.Entry{WallUnixMs: -5, Commands: []*pb.Command{aCommand(aPut()), aCommand(anAppend(), aPut())}},
 		&pb.PipelineRequest{
 			Items: []*pb.PipelineItem{{Id: 9, Request: aRequest(), Ops: []*pb.SessionOp{aPut(), anAppend()}}},
-		},
-		&pb.Result{
-			Code:     pb.ResultCode_RESULT_CODE_OK,
-			Revision: 2,
-			Index:    3,
-			Sessions: []*pb.SessionOpResult{{Revision: 4, EndOffset: 5, Deleted: true}},
 		},
 	}
 }
 
 func marshal(t testing.TB, m proto.Message) []byte {
 	t.Helper()
-	b, err := library.Marshal(m)
+	b, err := proto.Marshal(m)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -77,44 +70,6 @@ func within(m proto.Message) (all []protoreflect.Message) {
 		return nil
 	}, nil)
 	return all
-}
-
-// encodesAlike compares with the library whatever of m is encoded here.
-func encodesAlike(t *testing.T, m proto.Message) {
-	t.Helper()
-	for _, part := range within(m) {
-		want, wantErr := library.Marshal(part.Interface())
-		var got []byte
-		var err error
-		switch m := part.Interface().(type) {
-		case *pb.Session:
-			var size int
-			if got, size, err = AppendSession([]byte("x"), m); err == nil && size != len(want) {
-				t.Fatalf("%v has %d bytes, want %d", m, size, len(want))
-			}
-			fields, err := AppendSessionFields([]byte("x"), m)
-			if (err == nil) != (wantErr == nil) || err == nil && string(fields) != "x"+string(want) {
-				t.Fatalf("the fields of %v\n got %x, %v\nwant %x, %v", m, fields, err, want, wantErr)
-			}
-			want = protowire.AppendBytes([]byte("x"), want)
-		case *pb.SessionOpResult:
-			ops := []*pb.SessionOpResult{m, {}, m}
-			got = AppendDone([]byte("x"), m.GetRevision(), ops)
-			want = append([]byte("x"), marshal(t, &pb.PipelineResponse{
-				Results: []*pb.PipelineResult{{Id: m.GetRevision(), Results: ops}},
-			})...)
-		case *pb.Command:
-			got, err = AppendCommand([]byte("x"), m)
-			want = append([]byte("x"), want...)
-		case *pb.Result:
-			got, err = MarshalResult(m)
-		default:
-			continue
-		}
-		if (err == nil) != (wantErr == nil) || err == nil && !bytes.Equal(got, want) {
-			t.Fatalf("%v\n got %x, %v\nwant %x, %v", part.Interface(), got, err, want, wantErr)
-		}
-	}
 }
 
 // decodesAlike compares with the library what comes of b, as each kind of message. d may have been
@@ -135,7 +90,6 @@ func decodesAlike(t *testing.T, d *Decoder, b []byte) {
 			slices.ContainsFunc(within(want), func(m protoreflect.Message) bool { return len(m.GetUnknown()) > 0 }) {
 			t.Fatalf("%x as %T: an unknown field was not noticed", b, got)
 		}
-		encodesAlike(t, got)
 	}
 	entry, request, own := &pb.Entry{}, &pb.PipelineRequest{}, bytes.Clone(b)
 	d.Reset()
@@ -145,8 +99,6 @@ func decodesAlike(t *testing.T, d *Decoder, b []byte) {
 	clear(own) // nothing is kept of it
 	compare(entry, errEntry, allKnown)
 	compare(request, errRequest, false)
-	x, err := TakeSession(bytes.Clone(b))
-	compare(x, err, false)
 }
 
 // changesOf are ways to change one field.
@@ -200,41 +152,11 @@ func TestEveryField(t *testing.T) {
 			for _, change := range changes {
 				m := proto.Clone(base)
 				change(within(m)[at])
-				encodesAlike(t, m)
 				if b, err := proto.Marshal(m); err == nil {
 					decodesAlike(t, &d, b)
 				}
 			}
 		}
-	}
-}
-
-// TestBeginFound knows the fields of a staleness by their descriptors, as TestEveryField does.
-func TestBeginFound(t *testing.T) {
-	all, fields := []*pb.Staleness{
-		nil,
-		{LeaderContactMs: 1, LeaderKnown: true},
-	}, (&pb.Staleness{}).ProtoReflect().Descriptor().Fields()
-	for i := range fields.Len() {
-		for _, change := range changesOf(fields.Get(i)) {
-			all = append(all, &pb.Staleness{})
-			change(all[len(all)-1].ProtoReflect())
-		}
-	}
-	var b []byte
-	got, want := &pb.PipelineResponse{}, &pb.PipelineResponse{}
-	for i, staleness := range all {
-		for _, x := range []*pb.Session{{}, aSession(), {Value: make([]byte, 120)}, {Value: make([]byte, 20_000)}} {
-			id, session := uint64(i)<<20, marshal(t, x)
-			b = append(BeginFound(b, id, staleness, len(session)), session...)
-			want.Results = append(want.Results, &pb.PipelineResult{
-				Id:  id,
-				Get: &pb.GetResponse{Session: x, Staleness: staleness},
-			})
-		}
-	}
-	if err := proto.Unmarshal(b, got); err != nil || !proto.Equal(got, want) {
-		t.Errorf("got %.2000v, %v", got, err)
 	}
 }
 
@@ -259,7 +181,7 @@ func TestDamaged(t *testing.T) {
 func TestMerged(t *testing.T) {
 	nest := func(b []byte, tags ...tag) []byte {
 		for _, t := range tags {
-			b = append(beginNested(nil, t, len(b)), b...)
+			b = protowire.AppendBytes([]byte{byte(t)}, b)
 		}
 		return b
 	}
