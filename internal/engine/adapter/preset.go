@@ -273,18 +273,23 @@ func (a *attached) Canary(ctx context.Context) error {
 
 // SendCanary is Canary, but lets no client's success stand in for it. It is for measuring a speed.
 func (a *attached) SendCanary(ctx context.Context) error {
-	if a.canariesOff() || a.preparedAt.Load() != nil && a.prepared(a.look(ctx).State) {
+	if a.canariesOff() || a.isStillPrepared(ctx) {
 		return nil
 	}
 	call, cancel := context.WithTimeout(ctx, a.limits.Idle)
 	defer cancel()
+
 	// A switchover must not leave a working primary for a busy server that may be hung.
 	// If its canary needs more time than there is, the last health check has to do.
-	slow := a.ownCanaryNeedsLonger(call)
-	err := a.unlessBusy(call, !slow, func(ctx context.Context) error { return preset.Nudge(ctx, a.canarySender()) })
+	excuse := whenProgressing
+	if a.ownCanaryNeedsLonger(call) {
+		excuse = whenBusy
+	}
+	err := a.runCanary(call, excuse, func(ctx context.Context) error { return preset.Nudge(ctx, a.canarySender()) })
 	if err != nil && call.Err() != nil && ctx.Err() == nil {
 		err = fmt.Errorf("no response within %v (if it is only slow, raise stall.idle): %w", a.limits.Idle, err)
 	}
+
 	// A promotion would only wait for an excused canary of Canary.Path, and then excuse it too.
 	accepted := err == nil || (a.ownCanary != nil && errors.Is(err, preset.ErrBusy))
 	if _, asleep := a.canarySender().(preset.Nudger); accepted && !asleep {
@@ -292,6 +297,12 @@ func (a *attached) SendCanary(ctx context.Context) error {
 		a.worked.Store(&now)
 	}
 	return a.proof(err)
+}
+
+// isStillPrepared probes a server for which Load has found nothing to do, and reports whether that
+// still holds.
+func (a *attached) isStillPrepared(ctx context.Context) bool {
+	return a.preparedAt.Load() != nil && a.prepared(a.look(ctx).State)
 }
 
 // proof is the error of a canary if it proves that the server cannot serve: one without canaries,

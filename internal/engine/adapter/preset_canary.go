@@ -90,22 +90,33 @@ func (a *attached) verify(ctx context.Context) error {
 	if a.canariesOff() {
 		return nil
 	}
-	return a.proof(a.unlessBusy(ctx, false, a.canarySender().Canary))
+	return a.proof(a.runCanary(ctx, whenBusy, a.canarySender().Canary))
 }
 
-// unlessBusy runs a canary, and returns preset.ErrBusy instead of a timeout if the canary waits
-// behind the work of clients. With needSteps the engine must also be seen to make progress.
-func (a *attached) unlessBusy(ctx context.Context, needSteps bool, canary func(context.Context) error) error {
+// excuse says when a canary that waits behind the work of clients is given up without blame.
+type excuse int
+
+const (
+	// whenBusy needs only that the server shows such work.
+	whenBusy excuse = iota
+	// whenProgressing also needs its engine to be seen making steps.
+	whenProgressing
+)
+
+// runCanary runs a canary and tells the tracker of it. It returns preset.ErrBusy if that is excused.
+func (a *attached) runCanary(ctx context.Context, excuse excuse, canary func(context.Context) error) error {
 	a.probing.Add(1)
 	defer a.probing.Add(-1)
-	awaitBusy := a.awaitBusy
+
+	// The canary races with the wait for its excuse.
+	awaitExcuse := a.awaitBusy
 	if a.ownCanary != nil {
-		awaitBusy = a.awaitOwnCanaryExcused
+		awaitExcuse = a.awaitOwnCanaryExcused
 	}
 	call, cancel := context.WithCancelCause(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		if awaitBusy(call, needSteps) {
+		if awaitExcuse(call, excuse) {
 			cancel(preset.ErrBusy)
 		}
 	})
@@ -113,32 +124,35 @@ func (a *attached) unlessBusy(ctx context.Context, needSteps bool, canary func(c
 	abandoned := err != nil && call.Err() != nil
 	cancel(nil)
 	wg.Wait()
+
+	// The engine may go on working on one that was abandoned.
 	if abandoned {
 		a.abandoned.Add(1)
 	}
-	now := a.activity.Load()
-	if abandoned && errors.Is(context.Cause(call), preset.ErrBusy) {
-		return preset.ErrBusy
-	}
+
+	// A server may also give the canary up by itself.
+	excused := abandoned && errors.Is(context.Cause(call), preset.ErrBusy)
 	serverTimedOut := !abandoned && errors.Is(err, context.DeadlineExceeded)
-	if serverTimedOut && !needSteps && now != nil && now.Busy {
+	activity := a.activity.Load()
+	timedOutWhileBusy := serverTimedOut && activity != nil && activity.Busy
+	if excused || excuse == whenBusy && timedOutWhileBusy {
 		return preset.ErrBusy
 	}
 	a.tested.Store(&err)
 	return err
 }
 
-// awaitBusy waits until the server is busy, and makes steps or (without needSteps) has used half of
+// awaitBusy waits until the server is busy, and makes steps or (for whenBusy) has used half of
 // the time that ctx has left. It allows two intervals for an error response, and returns false if
 // ctx ends.
-func (a *attached) awaitBusy(ctx context.Context, needSteps bool) bool {
+func (a *attached) awaitBusy(ctx context.Context, excuse excuse) bool {
 	end, _ := ctx.Deadline() // every canary has one
 	half := time.Now().Add(time.Until(end) / 2)
 	var last *tracker.Activity
 	for retry.Sleep(ctx, a.cfg.Interval) == nil {
 		now := a.activity.Load()
 		busy := now != nil && last != nil && now.Busy
-		if busy && (now.Advances > last.Advances || (!needSteps && !time.Now().Before(half))) {
+		if busy && (now.Advances > last.Advances || (excuse == whenBusy && !time.Now().Before(half))) {
 			return true
 		}
 		last = now
@@ -150,7 +164,7 @@ func (a *attached) awaitBusy(ctx context.Context, needSteps bool) bool {
 // promotion has, even in an idle server. So it needs no sign of other work, and Watch is left to
 // find a hang. A response to a client counts as a step. So does work on a client's request, after
 // half of the time, because that request may take longer than ctx has.
-func (a *attached) awaitOwnCanaryExcused(ctx context.Context, needSteps bool) bool {
+func (a *attached) awaitOwnCanaryExcused(ctx context.Context, excuse excuse) bool {
 	work := func() evidence.Work {
 		if a.cfg.Work == nil {
 			return evidence.Work{}
@@ -167,7 +181,7 @@ func (a *attached) awaitOwnCanaryExcused(ctx context.Context, needSteps bool) bo
 			return true
 		}
 		working := now.Busy && !now.Stalled && now.CPU != evidence.CPUIdle
-		if (working || !needSteps) && !time.Now().Before(half) {
+		if (working || excuse == whenBusy) && !time.Now().Before(half) {
 			return true
 		}
 	}

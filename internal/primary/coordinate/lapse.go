@@ -41,29 +41,45 @@ func (c *Coordinator) holdTimedOut(g *pb.Group) bool {
 // last holder then comes first: its cache is warm, and its paused responses can continue. wait is
 // set while that node may still be reconnecting after an outage of the whole cluster.
 func (c *Coordinator) afterLapse(g *pb.Group, candidates []election.Candidate, ch choice) (_ choice, wait bool) {
-	last := election.LastHolder(g)
-	released := g.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT
-	if !ch.automatic || ch.last != "" || released && cause.Of(g.GetReleaseReason()) != cause.NotRenewed {
+	if !ch.automatic || ch.last != "" || releasedOnPurpose(g) {
 		return ch, false
 	}
+	released := g.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT
 	outage := c.lapsedWithoutLeader(g)
+	last := election.LastHolder(g)
 	i := slices.IndexFunc(candidates, func(cand election.Candidate) bool { return cand.NodeID == last })
-	healthy := i >= 0 && candidates[i].State == pb.InstanceState_INSTANCE_STATE_READY &&
-		(candidates[i].AilingSince == 0 || cause.Of(candidates[i].Reason) == cause.NotRenewed)
+
+	// What the grant will record about the lapse.
+	healthy := i >= 0 && isWellApartFromLapse(candidates[i])
+	neverRestarted := healthy && candidates[i].RunsSince <= c.cfg.StoredAt(g.GetLastRenew())
 	ch.clusterFault = released || outage || healthy
-	ch.holderSurvived = released || healthy && candidates[i].RunsSince <= c.cfg.StoredAt(g.GetLastRenew())
-	switch {
-	case i < 0:
+	ch.holderSurvived = released || neverRestarted
+
+	// Where the last holder stands among the candidates.
+	if i < 0 {
 		return ch, outage && c.cfg.Clock.Now().Sub(c.born) < c.cfg.Profile.Lease
-	case !healthy ||
-		candidates[i].Impaired != "" ||
-		c.transition(g).GetOutcome() != pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING:
-	case !outage && c.keepsLapsing(g):
+	}
+	hasServed := c.transition(g).GetOutcome() == pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING
+	if !healthy || !hasServed || candidates[i].Impaired != "" {
+		return ch, false
+	}
+	if !outage && c.keepsLapsing(g) {
 		ch.last = last
-	default:
+	} else {
 		ch.first = last
 	}
 	return ch, false
+}
+
+// isWellApartFromLapse reports whether a candidate is ready, and has had no trouble but its lease's end.
+func isWellApartFromLapse(cand election.Candidate) bool {
+	return cand.State == pb.InstanceState_INSTANCE_STATE_READY &&
+		(cand.AilingSince == 0 || cause.Of(cand.Reason) == cause.NotRenewed)
+}
+
+// releasedOnPurpose reports whether the holder of g gave it up for another cause than missed renewals.
+func releasedOnPurpose(g *pb.Group) bool {
+	return g.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT && cause.Of(g.GetReleaseReason()) != cause.NotRenewed
 }
 
 func (c *Coordinator) keepsLapsing(g *pb.Group) bool {
@@ -79,6 +95,5 @@ func (c *Coordinator) keepsLapsing(g *pb.Group) bool {
 
 // merelyLapsed reports whether g was neither revoked nor given up on purpose.
 func merelyLapsed(g *pb.Group) bool {
-	return !g.GetRevoked() &&
-		(g.GetPhase() != pb.GroupPhase_GROUP_PHASE_VACANT || cause.Of(g.GetReleaseReason()) == cause.NotRenewed)
+	return !g.GetRevoked() && !releasedOnPurpose(g)
 }
