@@ -44,8 +44,8 @@ func (e *engine) seen() int {
 	return e.readings
 }
 
-func (e *engine) Look(context.Context) preset.Look {
-	return preset.Look{Reach: preset.Answered, State: pb.InstanceState_INSTANCE_STATE_READY}
+func (e *engine) Probe(context.Context) preset.Probe {
+	return preset.Probe{Reach: preset.Answered, State: pb.InstanceState_INSTANCE_STATE_READY}
 }
 
 func (e *engine) Progress(context.Context) (preset.Progress, error) {

@@ -94,7 +94,7 @@ func presetTable(t table, p *preset.Preset) {
 	if p.Port != 0 {
 		t.row("PORT", p.Port)
 	}
-	t.row("STATE", p.Look)
+	t.row("STATE", p.Probe)
 	t.row("PROGRESS", p.Progress)
 	t.row("CANARY", p.Canary)
 	t.row("LOAD", p.Load)

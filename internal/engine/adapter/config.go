@@ -62,11 +62,11 @@ type Config struct {
 	// Service replaces Target and Dial for a server of KindGRPC in this process, which then needs no
 	// port. Package server provides one.
 	Service pb.InstanceServiceServer
-	// Interval between two looks; 0: DefaultInterval.
+	// Interval between two probes; 0: DefaultInterval.
 	Interval time.Duration
-	// Timeout of one look; 0: DefaultTimeout, for presets DefaultPresetTimeout.
+	// Timeout of one probe; 0: DefaultTimeout, for presets DefaultPresetTimeout.
 	Timeout time.Duration
-	// FailAfter is how many looks in a row must fail, or for KindGRPC how many
+	// FailAfter is how many probes in a row must fail, or for KindGRPC how many
 	// intervals must pass in silence, until the instance is DOWN; 0:
 	// DefaultFailAfter. A refused connection does not wait for it.
 	FailAfter int

@@ -17,10 +17,10 @@
 //     its demote hook has succeeded, and not before.
 //   - A lower epoch is refused with a hastate.FencedError, the same epoch again
 //     is an idempotent success, an epoch that was demoted never comes back.
-//   - A call that timed out has an unknown outcome: the adapter looks at the
+//   - A call that timed out has an unknown outcome: the adapter probes the
 //     status once and reports success, a definite failure, or
 //     hastate.ErrOutcomeUnknown.
-//   - Promote returns success only after a fresh look at the server's health
+//   - Promote returns success only after a fresh probe of the server's health
 //     (G7), and only if the digest of the model is the asked one.
 //
 // Kinds "http" and "tcp" need a demote hook. If it fails, the server is not counted as

@@ -128,7 +128,7 @@ func FuzzView(f *testing.F) {
 	})
 }
 
-// FuzzHealthAnswer lets a server answer a health probe with any bytes: the look ends
+// FuzzHealthAnswer lets a server answer a health probe with any bytes: the probe ends
 // in its time, healthy only after a status line with 200, and its reason is a text.
 func FuzzHealthAnswer(f *testing.F) {
 	f.Add([]byte("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"))
@@ -164,15 +164,15 @@ func FuzzHealthAnswer(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, answer []byte) {
 		answers <- answer
-		look := in.look(t.Context())
+		probe := in.probe(t.Context())
 		_ = in.Close() // so that the next answer gets a new connection
 		select {
 		case <-answers: // nobody asked
 		default:
 		}
-		wantText(t, text(look.Reason), hastate.MaxTextBytes)
-		if look.State == stReady && !strings.Contains(string(answer), "200") || look.Reach == preset.Refused {
-			t.Fatalf("%q is taken for %+v", answer, look)
+		wantText(t, text(probe.Reason), hastate.MaxTextBytes)
+		if probe.State == stReady && !strings.Contains(string(answer), "200") || probe.Reach == preset.Refused {
+			t.Fatalf("%q is taken for %+v", answer, probe)
 		}
 	})
 }
@@ -186,7 +186,7 @@ func answerHealth(lis net.Listener, answers <-chan []byte) {
 		}
 		_ = conn.SetDeadline(time.Now().Add(time.Second)) // of a test
 		buf := make([]byte, 4096)
-		if _, err := conn.Read(buf); err == nil { // nothing comes from a bare look at the port
+		if _, err := conn.Read(buf); err == nil { // nothing comes from a bare probe of the port
 			select {
 			case a := <-answers:
 				_, _ = conn.Write(a)

@@ -222,9 +222,9 @@ var errEndNotSeen = errors.New(
 
 // gone reports whether the process certainly is gone: its port refuses connections, and
 // the one over which it was heard has ended. A connection that is breaking is waited for
-// as long as a look may take.
+// as long as a probe may take.
 func (g *grpcInstance) gone(ctx context.Context) (bool, error) {
-	where, err := g.lookAtPort(ctx)
+	where, err := g.probePort(ctx)
 	if where != refused {
 		return false, err
 	}
@@ -277,14 +277,14 @@ func (g *grpcInstance) Load(ctx context.Context, model *pb.ModelRef) error {
 	return fmt.Errorf("load model at instance %s: %w", g.cfg.Target, fromCall(err))
 }
 
-// reserve shortens the deadline of ctx so that one look still fits in before
+// reserve shortens the deadline of ctx so that one probe still fits in before
 // the caller's own deadline.
-func reserve(ctx context.Context, look time.Duration) (context.Context, context.CancelFunc) {
+func reserve(ctx context.Context, probe time.Duration) (context.Context, context.CancelFunc) {
 	deadline, ok := ctx.Deadline()
 	if !ok {
 		return context.WithCancel(ctx)
 	}
-	return context.WithDeadline(ctx, deadline.Add(-min(look, time.Until(deadline)/4)))
+	return context.WithDeadline(ctx, deadline.Add(-min(probe, time.Until(deadline)/4)))
 }
 
 // fromCall is hastate.FromStatus, and an expired deadline matches

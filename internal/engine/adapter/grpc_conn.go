@@ -44,12 +44,12 @@ func (p *inProcess) close() {
 	<-p.done
 }
 
-// lookAtPort reports whether the server accepts connections, as one in this process always does.
-func (g *grpcInstance) lookAtPort(ctx context.Context) (reach, error) {
+// probePort reports whether the server accepts connections, as one in this process always does.
+func (g *grpcInstance) probePort(ctx context.Context) (reach, error) {
 	if g.local != nil {
 		return accepted, nil
 	}
-	return look(ctx, g.cfg.Target, g.cfg.Timeout)
+	return probe(ctx, g.cfg.Target, g.cfg.Timeout)
 }
 
 // disconnects is a stats.Handler that counts the connections that have ended. It sees those of

@@ -82,7 +82,7 @@ func (g *grpcInstance) afterUnknownPromote(ctx context.Context, p Promotion, cau
 	return g.accept(p, nil, st)
 }
 
-// verify looks at a server that has said that it is promoted (G7).
+// verify probes a server that has said that it is promoted (G7).
 func (g *grpcInstance) verify(ctx context.Context, p Promotion, answered *pb.ModelRef) (*pb.ModelRef, error) {
 	st, full, err := g.current(ctx)
 	if err != nil {
@@ -183,15 +183,15 @@ func (g *grpcInstance) Demote(ctx context.Context, d Demotion) error {
 		return err
 	}
 	// The server ends the work at the deadline; its answer may take as long as a
-	// look.
+	// probe.
 	ctx, cancel := context.WithTimeout(ctx, d.Deadline+2*g.cfg.Timeout)
 	defer cancel()
-	look := g.cfg.Timeout
+	probe := g.cfg.Timeout
 	deadline, _ := ctx.Deadline()
 	if spare := time.Until(deadline) - d.Deadline; spare > 0 {
-		look = min(look, spare/2) // a drain gets its whole time
+		probe = min(probe, spare/2) // a drain gets its whole time
 	}
-	call, cancelCall := reserve(ctx, look)
+	call, cancelCall := reserve(ctx, probe)
 	_, err = client.Demote(call, &pb.DemoteRequest{
 		Group: d.Group, Epoch: d.Epoch, Mode: d.Mode, DeadlineMs: uint32(d.Deadline.Milliseconds()),
 	})
@@ -224,7 +224,7 @@ func (g *grpcInstance) afterUnknownDemote(ctx context.Context, d Demotion, cause
 	return unknown
 }
 
-// current takes one fresh look. full is true if the server reported its whole
+// current takes one fresh probe. full is true if the server reported its whole
 // status, false if only its health is known.
 func (g *grpcInstance) current(ctx context.Context) (st Status, full bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, g.cfg.Timeout)

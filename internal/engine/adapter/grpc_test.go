@@ -163,7 +163,7 @@ func TestGRPC_Promote(t *testing.T) {
 	}
 }
 
-// inTime makes a call of which a part of d is for a look at how it ended. A busy machine may not
+// inTime makes a call of which a part of d is for a probe of how it ended. A busy machine may not
 // get to that, and the outcome is unknown then: unless that is wanted the call is made again, with
 // more time.
 func inTime(t *testing.T, want error, call func(d time.Duration) error) error {
@@ -214,7 +214,7 @@ func TestGRPC_PromoteRepeatedUnderWatch(t *testing.T) {
 	}
 	seen.until(t, "primary", func(st adapter.Status) bool { return st.Role == pb.Role_ROLE_PRIMARY && st.Epoch == 5 })
 	f.set(func(f *fake) {
-		f.mute = true // a fresh look would have no answer
+		f.mute = true // a fresh probe would have no answer
 		f.promote = func(context.Context, *pb.PromoteRequest) (*pb.PromoteResponse, error) {
 			return &pb.PromoteResponse{}, nil
 		}
@@ -281,8 +281,8 @@ func TestGRPC_Demote(t *testing.T) {
 		return nil, ctx.Err()
 	}
 	f.set(func(f *fake) { f.demote = hang })
-	err := inTime(t, nil, func(look time.Duration) error {
-		in = open(t, adapter.Config{Kind: "grpc", Target: addr, Timeout: look / 2})
+	err := inTime(t, nil, func(probe time.Duration) error {
+		in = open(t, adapter.Config{Kind: "grpc", Target: addr, Timeout: probe / 2})
 		return in.Demote(within(t, patience), d)
 	})
 	if err != nil {

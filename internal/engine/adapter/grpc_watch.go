@@ -42,14 +42,14 @@ func (g *grpcInstance) Watch(ctx context.Context, report func(Status)) error {
 	return watch(ctx, g.cfg, v, report, g.feed)
 }
 
-// feed looks at the port first and then holds a stream, over and over: when the
+// feed probes the port first and then holds a stream, over and over: when the
 // stream breaks, the port tells at once whether the process is gone. gRPC's own
 // reconnecting would wait out its back-off.
 func (g *grpcInstance) feed(ctx context.Context, emit func(event) bool) {
 	pace := newPace(g.cfg.Interval)
 	broken := ""
 	for {
-		where, err := g.lookAtPort(ctx)
+		where, err := g.probePort(ctx)
 		switch where {
 		case refused:
 			g.forget()
@@ -97,7 +97,7 @@ func newPace(interval time.Duration) *pace {
 }
 
 // ended is told of a connection over which the server has answered. Most likely it was killed just
-// now: the next look comes without a pause, and others soon after it, because its port may accept
+// now: the next probe comes without a pause, and others soon after it, because its port may accept
 // for a moment longer. A server that closes every connection gets that once in maxRetry.
 func (p *pace) ended(now time.Time) (atOnce bool) {
 	if now.Sub(p.fresh) < maxRetry {

@@ -32,7 +32,7 @@ type Instance interface {
 	// not block for long: it delays the next report.
 	Watch(ctx context.Context, report func(Status)) error
 	// Probe asks the server whether it is READY now, however new the last report is. An error says
-	// why it is not, or that it has not answered in the time of a look.
+	// why it is not, or that it has not answered in the time of a probe.
 	Probe(ctx context.Context) error
 	// Canary has the server do a small unit of work, for a server that is READY: one whose engine
 	// hangs may say that, too. nil also if it can be asked for none, or has too much to do for one.
@@ -132,12 +132,12 @@ type Promotion struct {
 	Timeout time.Duration
 }
 
-// serverContext bounds the server's part of a promotion. look is the timeout of the verification.
-func (p Promotion) serverContext(ctx context.Context, look time.Duration) (context.Context, context.CancelFunc) {
+// serverContext bounds the server's part of a promotion. probe is the timeout of the verification.
+func (p Promotion) serverContext(ctx context.Context, probe time.Duration) (context.Context, context.CancelFunc) {
 	if p.Timeout > 0 {
 		return context.WithTimeout(ctx, p.Timeout)
 	}
-	return reserve(ctx, look)
+	return reserve(ctx, probe)
 }
 
 // Demotion is the order to stop being the primary.
@@ -155,7 +155,7 @@ type Demotion struct {
 	Idle bool
 }
 
-// isReady is the error of a look at a server that is to be READY.
+// isReady is the error of a probe of a server that is to be READY.
 func isReady(state pb.InstanceState, reason string) error {
 	if state == pb.InstanceState_INSTANCE_STATE_READY {
 		return nil

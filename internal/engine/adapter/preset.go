@@ -68,7 +68,7 @@ const worksOn = time.Second
 // limits are those of the tracker.
 func (c Config) limits() tracker.Limits {
 	return tracker.Limits{
-		Interval: c.Interval, Looks: c.FailAfter, Decode: c.Stall.Decode, Prefill: c.Stall.Prefill, Idle: c.Stall.Idle,
+		Interval: c.Interval, Probes: c.FailAfter, Decode: c.Stall.Decode, Prefill: c.Stall.Prefill, Idle: c.Stall.Idle,
 		Canaries: c.Canary.Failures, CanaryEvery: c.Canary.Interval, Blind: c.Canary.Blind || c.Canary.Path != "",
 	}.WithDefaults()
 }
@@ -199,7 +199,7 @@ func (a *attached) Clock(context.Context, time.Duration) (uint64, time.Duration,
 func (a *attached) Load(ctx context.Context, model *pb.ModelRef) error {
 	ctx, cancel := retry.DefaultTimeout(ctx, DefaultLoadTimeout)
 	defer cancel()
-	l := a.look(ctx)
+	l := a.probe(ctx)
 	if a.guard.mark(Status{}).Role != pb.Role_ROLE_PRIMARY && a.nothingToLoad(ctx, l, model) {
 		now := time.Now()
 		a.preparedAt.Store(&now)
@@ -247,16 +247,16 @@ func (a *attached) told(what string, err error) error {
 	return fmt.Errorf("tell instance %s to %s: %w", a.cfg.Target, what, err)
 }
 
-// look takes one look.
-func (a *attached) look(ctx context.Context) preset.Look {
+// probe asks the server once, within the timeout of a probe.
+func (a *attached) probe(ctx context.Context) preset.Probe {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
 	defer cancel()
-	return a.server.Look(ctx)
+	return a.server.Probe(ctx)
 }
 
 // Probe implements Instance.
 func (a *attached) Probe(ctx context.Context) error {
-	l := a.look(ctx)
+	l := a.probe(ctx)
 	if a.prepared(l.State) {
 		return nil
 	}
@@ -302,7 +302,7 @@ func (a *attached) SendCanary(ctx context.Context) error {
 // isStillPrepared probes a server for which Load has found nothing to do, and reports whether that
 // still holds.
 func (a *attached) isStillPrepared(ctx context.Context) bool {
-	return a.preparedAt.Load() != nil && a.prepared(a.look(ctx).State)
+	return a.preparedAt.Load() != nil && a.prepared(a.probe(ctx).State)
 }
 
 // proof is the error of a canary if it proves that the server cannot serve: one without canaries,

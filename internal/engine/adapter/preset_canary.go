@@ -204,5 +204,5 @@ func (a *attached) confirmIdle(ctx context.Context) bool {
 		return true
 	}
 	err := a.canarySender().Canary(ctx)
-	return err == nil || errors.Is(err, preset.ErrUnsupported) || a.nothingToLoad(ctx, a.look(ctx), nil)
+	return err == nil || errors.Is(err, preset.ErrUnsupported) || a.nothingToLoad(ctx, a.probe(ctx), nil)
 }

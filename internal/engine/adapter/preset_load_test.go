@@ -13,7 +13,7 @@ import (
 
 func TestPreset_Load(t *testing.T) {
 	e := newEngine()
-	e.look.State = warm
+	e.probe.State = warm
 	in, ctx := attach(t, e, nil), within(t, patience)
 	if err := in.Load(ctx, nil); err != nil || e.count("wake") != 1 {
 		t.Fatalf("a server that sleeps was not woken: %v", err)

@@ -21,7 +21,7 @@ const preparedFor = 5 * time.Minute
 // nothingToLoad reports whether a server can serve although it has no model in memory: it loads
 // models on demand, and neither the group (asked) nor the configuration names one. There is no
 // canary for such a server.
-func (a *attached) nothingToLoad(ctx context.Context, l preset.Look, asked *pb.ModelRef) bool {
+func (a *attached) nothingToLoad(ctx context.Context, l preset.Probe, asked *pb.ModelRef) bool {
 	loader, ok := a.server.(preset.OnDemandLoader)
 	if !ok ||
 		l.State != pb.InstanceState_INSTANCE_STATE_LIVE ||

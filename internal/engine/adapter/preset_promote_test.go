@@ -55,7 +55,7 @@ func (onDemand) LoadsOnDemand(context.Context) bool { return true }
 
 func TestPreset_LoadsOnDemand(t *testing.T) {
 	e := newEngine()
-	e.look.State, e.look.Models = live, nil
+	e.probe.State, e.probe.Models = live, nil
 	e.canary, e.silence = errors.New("no model in memory"), preset.ErrUnsupported
 	in, ctx := attach(t, e, func(c *adapter.Config) { c.Server = onDemand{e} }), within(t, patience)
 	w := startWatch(t, in)

@@ -84,8 +84,8 @@ func servedOf(asked *pb.ModelRef, models []*pb.ModelRef) (*pb.ModelRef, error) {
 }
 
 // ready waits until the server is READY with the asked model, or has nothing to load, and returns
-// that look. It is woken, or told to load, once.
-func (a *attached) ready(ctx context.Context, model *pb.ModelRef) (preset.Look, error) {
+// that probe. It is woken, or told to load, once.
+func (a *attached) ready(ctx context.Context, model *pb.ModelRef) (preset.Probe, error) {
 	told := false
 	once := func(order func(context.Context) error) error {
 		if told {
@@ -96,7 +96,7 @@ func (a *attached) ready(ctx context.Context, model *pb.ModelRef) (preset.Look, 
 		return order(ctx)
 	}
 	for {
-		l := a.look(ctx)
+		l := a.probe(ctx)
 		var err error
 		switch {
 		case l.Reach == preset.Refused || l.State == pb.InstanceState_INSTANCE_STATE_FAILED || l.NeedsKey,
@@ -128,7 +128,7 @@ func (a *attached) Demote(ctx context.Context, d Demotion) error {
 	if err != nil {
 		return err
 	}
-	// The work ends at the deadline; that it has may take as long to say as a look.
+	// The work ends at the deadline; that it has may take as long to say as a probe.
 	end := time.Now().Add(d.Deadline)
 	ctx, cancel := context.WithDeadline(ctx, end.Add(a.cfg.Timeout))
 	defer cancel()

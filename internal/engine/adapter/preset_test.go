@@ -27,8 +27,8 @@ const warm = pb.InstanceState_INSTANCE_STATE_WARM
 // engine is a preset.Server that does what a test wants.
 type engine struct {
 	mu sync.Mutex // guards all below
-	// look and progress are what it shows; blind makes Progress fail.
-	look     preset.Look
+	// probe and progress are what it shows; blind makes Progress fail.
+	probe    preset.Probe
 	progress preset.Progress
 	blind    error
 	// hung are the calls that hang, by name, until their context ends.
@@ -42,7 +42,7 @@ type engine struct {
 
 func newEngine() *engine {
 	return &engine{
-		look: preset.Look{
+		probe: preset.Probe{
 			Reach:  preset.Answered,
 			State:  ready,
 			Models: []*pb.ModelRef{{Name: "m", Digest: digestA}},
@@ -82,13 +82,13 @@ func (e *engine) count(name string) int {
 	return n
 }
 
-func (e *engine) Look(ctx context.Context) preset.Look {
-	if err := e.called(ctx, "look"); err != nil {
-		return preset.Look{Reach: preset.Silent, Reason: "no answer"}
+func (e *engine) Probe(ctx context.Context) preset.Probe {
+	if err := e.called(ctx, "probe"); err != nil {
+		return preset.Probe{Reach: preset.Silent, Reason: "no answer"}
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return e.look
+	return e.probe
 }
 
 func (e *engine) Progress(ctx context.Context) (preset.Progress, error) {
@@ -119,7 +119,7 @@ func (e *engine) Canary(ctx context.Context) error {
 
 func (e *engine) Load(ctx context.Context, m *pb.ModelRef) error {
 	return e.order(ctx, "load "+m.GetName()+m.GetDigest(), &e.load, func() {
-		e.look.State, e.look.Models = ready, []*pb.ModelRef{m}
+		e.probe.State, e.probe.Models = ready, []*pb.ModelRef{m}
 	})
 }
 
@@ -127,7 +127,7 @@ func (e *engine) Unload(context.Context, *pb.ModelRef) error { return preset.Err
 func (e *engine) Sleep(context.Context) error                { return preset.ErrUnsupported }
 
 func (e *engine) Wake(ctx context.Context) error {
-	return e.order(ctx, "wake", &e.wake, func() { e.look.State = ready })
+	return e.order(ctx, "wake", &e.wake, func() { e.probe.State = ready })
 }
 
 func (e *engine) Silence(ctx context.Context) error {
@@ -169,7 +169,7 @@ func isFailed(reason string) func(adapter.Status) bool {
 
 func TestPreset_Watch(t *testing.T) {
 	t.Parallel()
-	t.Run("an engine that hangs behind a healthy look", func(t *testing.T) {
+	t.Run("an engine that hangs behind a healthy probe", func(t *testing.T) {
 		e := newEngine()
 		w := startWatch(t, attach(t, e, nil))
 		w.until(t, "ready", isState(ready))
@@ -204,12 +204,12 @@ func TestPreset_Watch(t *testing.T) {
 		e.set(func(e *engine) { e.hung["canary"] = false })
 		w.until(t, "ready", isState(ready))
 	})
-	t.Run("a look that hangs delays nothing else", func(t *testing.T) {
+	t.Run("a probe that hangs delays nothing else", func(t *testing.T) {
 		e := newEngine()
 		w := startWatch(t, attach(t, e, func(c *adapter.Config) { c.Timeout = time.Minute }))
 		w.until(t, "ready", isState(ready))
 		e.set(func(e *engine) {
-			e.hung["look"], e.hung["canary"] = true, true
+			e.hung["probe"], e.hung["canary"] = true, true
 			e.progress = preset.Progress{Steps: 100, Completed: 1, Running: 3}
 		})
 		w.until(t, "failed", isFailed("no progress"))
@@ -244,14 +244,14 @@ func TestPreset_Watch(t *testing.T) {
 	t.Run("a restart alone proves nothing", func(t *testing.T) {
 		e := newEngine()
 		e.canary = errors.New("500")
-		healthy := e.look
+		healthy := e.probe
 		w := startWatch(t, attach(t, e, nil))
 		w.until(t, "failed", isFailed("consecutive canaries failed"))
-		e.set(func(e *engine) { e.look = preset.Look{Reach: preset.Refused, Reason: "refused"} })
+		e.set(func(e *engine) { e.probe = preset.Probe{Reach: preset.Refused, Reason: "refused"} })
 		w.until(t, "down", isRefusing)
 
 		e.set(func(e *engine) {
-			e.look = healthy
+			e.probe = healthy
 			e.canary = preset.ErrBusy
 		})
 		w.until(t, "ready, but avoided", func(st adapter.Status) bool {
@@ -264,25 +264,25 @@ func TestPreset_Watch(t *testing.T) {
 		e := newEngine()
 		w := startWatch(t, attach(t, e, nil))
 		w.until(t, "ready", isState(ready))
-		e.set(func(e *engine) { e.look = preset.Look{Reach: preset.Refused, Reason: "refused"} })
+		e.set(func(e *engine) { e.probe = preset.Probe{Reach: preset.Refused, Reason: "refused"} })
 		w.until(t, "down, and nothing is claimed of the process", isRefusing)
 	})
 }
 
 func TestPreset_Promote(t *testing.T) {
-	loadable := func(e *engine) { e.look.State, e.look.Models = live, nil }
+	loadable := func(e *engine) { e.probe.State, e.probe.Models = live, nil }
 	for _, tc := range []struct {
 		name  string
 		setup func(*engine)
 		asked *pb.ModelRef
 		model string // the configured one
-		// calls that are made but for looks, and what comes of it: a digest or an error.
+		// calls that are made but for probes, and what comes of it: a digest or an error.
 		calls, digest string
 		want          error
 	}{
 		{name: "ready", calls: "canary", digest: digestA},
 		{name: "the asked model", asked: &pb.ModelRef{Digest: digestA}, calls: "canary", digest: digestA},
-		{name: "asleep", setup: func(e *engine) { e.look.State = warm }, calls: "wake canary", digest: digestA},
+		{name: "asleep", setup: func(e *engine) { e.probe.State = warm }, calls: "wake canary", digest: digestA},
 		{
 			name:   "no model in memory",
 			setup:  loadable,
@@ -304,7 +304,7 @@ func TestPreset_Promote(t *testing.T) {
 		},
 		{
 			name:  "no digests shown",
-			setup: func(e *engine) { e.look.Models[0].Digest = "" },
+			setup: func(e *engine) { e.probe.Models[0].Digest = "" },
 			asked: &pb.ModelRef{Name: "m", Digest: digestB},
 			calls: "canary",
 		},
@@ -328,17 +328,17 @@ func TestPreset_Promote(t *testing.T) {
 		},
 		{
 			name:  "refused",
-			setup: func(e *engine) { e.look = preset.Look{Reach: preset.Refused} },
+			setup: func(e *engine) { e.probe = preset.Probe{Reach: preset.Refused} },
 			want:  hastate.ErrPrecondition,
 		},
 		{
 			name:  "failed",
-			setup: func(e *engine) { e.look.State = pb.InstanceState_INSTANCE_STATE_FAILED },
+			setup: func(e *engine) { e.probe.State = pb.InstanceState_INSTANCE_STATE_FAILED },
 			want:  hastate.ErrPrecondition,
 		},
 		{
 			name:  "API key missing or rejected",
-			setup: func(e *engine) { e.look = preset.Look{Reach: preset.Silent, NeedsKey: true} },
+			setup: func(e *engine) { e.probe = preset.Probe{Reach: preset.Silent, NeedsKey: true} },
 			want:  hastate.ErrPrecondition,
 		},
 	} {
@@ -356,7 +356,7 @@ func TestPreset_Promote(t *testing.T) {
 			}
 			var calls []string
 			for _, c := range e.calls {
-				if c != "look" {
+				if c != "probe" {
 					calls = append(calls, c)
 				}
 			}
@@ -367,26 +367,26 @@ func TestPreset_Promote(t *testing.T) {
 	}
 	t.Run("still loading", func(t *testing.T) {
 		e := newEngine()
-		e.look.State = loading
+		e.probe.State = loading
 		in, done := attach(t, e, nil), make(chan error, 1)
 		go func() {
 			_, err := in.Promote(within(t, patience), adapter.Promotion{Epoch: 5})
 			done <- err
 		}()
 		wait.Until(t, patience, func() error {
-			if e.count("look") < 2 {
+			if e.count("probe") < 2 {
 				return errors.New("it is not waited for")
 			}
 			return nil
 		})
-		e.set(func(e *engine) { e.look.State = ready })
+		e.set(func(e *engine) { e.probe.State = ready })
 		if err := <-done; err != nil {
 			t.Fatal(err)
 		}
 	})
 	t.Run("never ready", func(t *testing.T) {
 		e := newEngine()
-		e.look.State = loading
+		e.probe.State = loading
 		_, err := attach(t, e, nil).Promote(within(t, 50*time.Millisecond), adapter.Promotion{Epoch: 5})
 		wantIs(t, err, hastate.ErrOutcomeUnknown)
 	})

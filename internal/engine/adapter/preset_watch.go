@@ -22,12 +22,12 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// watching is one Watch of a server. Its loop owns the tracker; looks, readings and canaries
+// watching is one Watch of a server. Its loop owns the tracker; probes, readings and canaries
 // each have a goroutine, so that one that hangs delays nothing else.
 type watching struct {
 	*attached
 	*memory
-	// models are those of the newest look.
+	// models are those of the newest probe.
 	models []*pb.ModelRef
 	// learnt brings what was seen to the loop. It is never closed; both sides look at ctx.
 	learnt chan func(now time.Time)
@@ -75,7 +75,7 @@ func (a *attached) Watch(ctx context.Context, report func(Status)) error {
 	defer a.activity.Store(nil)
 	defer w.wg.Wait()
 	defer cancel()
-	w.wg.Go(func() { w.repeat(ctx, w.lookOnce) })
+	w.wg.Go(func() { w.repeat(ctx, w.probeOnce) })
 	if !a.cfg.isOnlyProbed() {
 		w.wg.Go(func() { w.repeat(ctx, w.readOnce) })
 	}
@@ -261,16 +261,16 @@ func (w *watching) learn(ctx context.Context, fn func(now time.Time)) {
 	}
 }
 
-func (w *watching) lookOnce(ctx context.Context) {
+func (w *watching) probeOnce(ctx context.Context) {
 	if !w.checks.TryRLock() { // the server is falling asleep or waking
 		w.learn(ctx, func(now time.Time) {
-			w.tracker.Probe(now, preset.Look{Reach: preset.Answered, State: pb.InstanceState_INSTANCE_STATE_WARM})
+			w.tracker.Probe(now, preset.Probe{Reach: preset.Answered, State: pb.InstanceState_INSTANCE_STATE_WARM})
 		})
 		return
 	}
 	defer w.checks.RUnlock()
 	slept := w.slept.Load()
-	l := w.look(ctx)
+	l := w.probe(ctx)
 	w.wasReady.Store(l.State == pb.InstanceState_INSTANCE_STATE_READY)
 	w.learn(ctx, func(now time.Time) {
 		w.tracker.Probe(now, l)

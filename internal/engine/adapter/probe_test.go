@@ -15,7 +15,7 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// TestProbe: a server that freezes between two looks is found out when it is asked, and so is one
+// TestProbe: a server that freezes between two probes is found out when it is asked, and so is one
 // that has more to say than that it answers.
 func TestProbe(t *testing.T) {
 	server := newFake()
@@ -42,8 +42,8 @@ func TestProbe(t *testing.T) {
 		},
 		"preset": {
 			attach(t, e, nil),
-			func() { e.set(func(e *engine) { e.hung["look"] = true }) },
-			func() { e.set(func(e *engine) { e.look.State = pb.InstanceState_INSTANCE_STATE_LOADING }) },
+			func() { e.set(func(e *engine) { e.hung["probe"] = true }) },
+			func() { e.set(func(e *engine) { e.probe.State = pb.InstanceState_INSTANCE_STATE_LOADING }) },
 		},
 	} {
 		probe := func(limit time.Duration) error {
@@ -98,7 +98,7 @@ func TestCanary_NotTwice(t *testing.T) {
 			after:  func(e *engine) { e.canary = nil },
 			want:   2,
 		},
-		"it fell asleep": {after: func(e *engine) { e.look.State = warm }, want: 2},
+		"it fell asleep": {after: func(e *engine) { e.probe.State = warm }, want: 2},
 		"with a hook":    {hook: []string{"true"}, want: 2},
 	} {
 		t.Run(name, func(t *testing.T) {

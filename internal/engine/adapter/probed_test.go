@@ -101,7 +101,7 @@ func TestHTTP_Watch(t *testing.T) {
 			return isState(ready)(st) && strings.HasPrefix(st.Reason, "GET ")
 		})
 	})
-	t.Run("slow looks", func(t *testing.T) {
+	t.Run("slow probes", func(t *testing.T) {
 		h := startHealth(t, "127.0.0.1:0", 200)
 		w := startWatch(t, open(t, adapter.Config{
 			Kind:    "http",
@@ -131,9 +131,9 @@ func TestHTTP_Watch(t *testing.T) {
 			return isState(down)(st) && st.Reason != "no response yet"
 		})
 	})
-	t.Run("killed between two looks", func(t *testing.T) {
+	t.Run("killed between two probes", func(t *testing.T) {
 		h := startHealth(t, "127.0.0.1:0", 200)
-		// Only the kept connection can wake the look before the test gives up.
+		// Only the kept connection can wake the probe before the test gives up.
 		w := startWatch(t, open(t, adapter.Config{
 			Kind:     "http",
 			Target:   h.url(),

@@ -62,10 +62,10 @@ func (s sleeper) Sleep(ctx context.Context) error {
 	}
 	s.set(func(e *engine) { e.calls = nil })
 	err := retry.Sleep(ctx, time.Minute)
-	if s.count("look") > 0 {
+	if s.count("probe") > 0 {
 		return errors.New("a health check reached the engine while it released its memory")
 	}
-	s.set(func(e *engine) { e.look.State = warm })
+	s.set(func(e *engine) { e.probe.State = warm })
 	return err
 }
 

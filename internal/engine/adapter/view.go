@@ -100,7 +100,7 @@ func (v *view) take(e event, now time.Time) {
 }
 
 // readUnready decides what "not ready" means: loading if it never was ready; after that it is
-// trouble, and counts as a look that failed. Only servers without a status call say it.
+// trouble, and counts as a probe that failed. Only servers without a status call say it.
 func (v *view) readUnready(e event) event {
 	if v.ready {
 		return event{kind: failed, reason: e.reason}

@@ -65,11 +65,11 @@ func watch(
 // lead to a restart.
 func ejectIfStalled(stalls *tracker.Tracker, status Status, work evidence.Work) Status {
 	now := time.Now()
-	look := preset.Look{Reach: preset.Answered, State: status.State}
+	probe := preset.Probe{Reach: preset.Answered, State: status.State}
 	if status.State != pb.InstanceState_INSTANCE_STATE_READY {
-		look = preset.Look{Reach: preset.Refused} // this ends a stall
+		probe = preset.Probe{Reach: preset.Refused} // this ends a stall
 	}
-	stalls.Probe(now, look)
+	stalls.Probe(now, probe)
 	stalls.Counters(now, preset.Progress{Steps: status.Steps, Hidden: true}, nil)
 	stalls.Work(now, work)
 

@@ -219,19 +219,19 @@ type engine struct {
 	looks atomic.Int32
 }
 
-func (e *engine) Look(context.Context) preset.Look {
+func (e *engine) Probe(context.Context) preset.Probe {
 	if e.silent.Load() {
 		e.looks.Add(1)
 		if e.closesPort {
-			return preset.Look{Reach: preset.Refused, Reason: "connection refused"}
+			return preset.Probe{Reach: preset.Refused, Reason: "connection refused"}
 		}
-		return preset.Look{Reach: preset.Silent, Reason: "no answer"}
+		return preset.Probe{Reach: preset.Silent, Reason: "no answer"}
 	}
 	state := pb.InstanceState_INSTANCE_STATE_READY
 	if e.failed.Load() {
 		state = pb.InstanceState_INSTANCE_STATE_FAILED
 	}
-	return preset.Look{Reach: preset.Answered, State: state, Reason: "so it is"}
+	return preset.Probe{Reach: preset.Answered, State: state, Reason: "so it is"}
 }
 
 func (e *engine) Progress(context.Context) (preset.Progress, error) {

@@ -89,18 +89,18 @@ func TestRecognise_RustFrontendOfVLLM(t *testing.T) {
 }
 
 // SGLang responds alike while it starts and while it finishes its requests after SIGTERM.
-func TestLook_SGLangShutsDown(t *testing.T) {
+func TestProbe_SGLangShutsDown(t *testing.T) {
 	unavailable := map[string]reply{"GET /ready": not(503), "GET /health": not(503)}
 	f := &fake{answers: kept(sglangFake, unavailable)}
 	s := open(t, "sglang", Config{Target: serve(t, f)})
-	if l := s.Look(soon(t)); l.State != loading {
+	if l := s.Probe(soon(t)); l.State != loading {
 		t.Errorf("at the start: %+v", l)
 	}
 	f.change(sglangFake)
-	s.Look(soon(t))
+	s.Probe(soon(t))
 	f.change(unavailable)
 	for range 2 {
-		l := s.Look(soon(t))
+		l := s.Probe(soon(t))
 		if l.State != pb.InstanceState_INSTANCE_STATE_DRAINING || modelText(l.Models) != "llama:v7" {
 			t.Errorf("after it was ready: %+v", l)
 		}
@@ -108,7 +108,7 @@ func TestLook_SGLangShutsDown(t *testing.T) {
 }
 
 // After SIGTERM, Triton closes new connections and stays healthy on open ones.
-func TestLook_TritonShutsDown(t *testing.T) {
+func TestProbe_TritonShutsDown(t *testing.T) {
 	var stopping atomic.Bool
 	server := httptest.NewUnstartedServer(&fake{answers: tritonFake, missing: not(404)})
 	server.Config.ConnState = func(conn net.Conn, state http.ConnState) {
@@ -119,19 +119,19 @@ func TestLook_TritonShutsDown(t *testing.T) {
 	server.Start()
 	defer server.Close()
 	s := open(t, "triton", Config{Target: server.URL})
-	if l := s.Look(soon(t)); l.State != ready {
+	if l := s.Probe(soon(t)); l.State != ready {
 		t.Fatalf("before: %+v", l)
 	}
 	stopping.Store(true)
-	if l := s.Look(soon(t)); l.Reach != Silent {
+	if l := s.Probe(soon(t)); l.Reach != Silent {
 		t.Errorf("after one closed connection: %+v", l)
 	}
-	if l := s.Look(soon(t)); l.State != pb.InstanceState_INSTANCE_STATE_DRAINING {
+	if l := s.Probe(soon(t)); l.State != pb.InstanceState_INSTANCE_STATE_DRAINING {
 		t.Errorf("after two: %+v", l)
 	}
 }
 
-func TestLook_SGLangPaused(t *testing.T) {
+func TestProbe_SGLangPaused(t *testing.T) {
 	const warm = pb.InstanceState_INSTANCE_STATE_WARM
 	for usedTokens, want := range map[string]pb.InstanceState{"0": warm, "9000": ready} {
 		synctest.Test(t, func(t *testing.T) {
@@ -142,12 +142,12 @@ func TestLook_SGLangPaused(t *testing.T) {
 			})}
 			s := offline(t, "sglang", f)
 			for range 2 {
-				if l := s.Look(soon(t)); l.State != want {
+				if l := s.Probe(soon(t)); l.State != want {
 					t.Errorf("with %s tokens in use: %+v", usedTokens, l)
 				}
 			}
 			f.change(sglangFake)
-			if l := s.Look(soon(t)); l.State != ready {
+			if l := s.Probe(soon(t)); l.State != ready {
 				t.Errorf("after it continues: %+v", l)
 			}
 		})
@@ -159,7 +159,7 @@ func TestNudge_PausedSGLangDoesNotPass(t *testing.T) {
 		working := kept(sglangFake, map[string]reply{"GET /health_generate": ok("")})
 		f := &fake{answers: kept(working, map[string]reply{"GET /ready": not(503), "GET /health": hangs})}
 		s := offline(t, "sglang", f)
-		s.Look(soon(t))
+		s.Probe(soon(t))
 		if err := Nudge(soon(t), s); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("while it is paused: %v", err)
 		}

@@ -62,27 +62,27 @@ func TestKey(t *testing.T) {
 		_, err := server.Progress(soon(t))
 		return errors.Join(err, server.Canary(soon(t)), server.Sleep(soon(t)), server.Wake(soon(t)))
 	}
-	if look := server.Look(soon(t)); look.State != ready {
-		t.Errorf("with the key: %+v", look)
+	if probe := server.Probe(soon(t)); probe.State != ready {
+		t.Errorf("with the key: %+v", probe)
 	}
 	if err := work(); err != nil && !errors.Is(err, ErrUnsupported) {
 		t.Errorf("with the key: %v", err)
 	}
 	key.Store("second-key")
-	look := server.Look(soon(t))
-	if look.Reach != Silent || !strings.Contains(look.Reason, "401") || !strings.Contains(look.Reason, "api_key_file") {
-		t.Errorf("with an old key: %+v", look)
+	probe := server.Probe(soon(t))
+	if probe.Reach != Silent || !strings.Contains(probe.Reason, "401") || !strings.Contains(probe.Reason, "api_key_file") {
+		t.Errorf("with an old key: %+v", probe)
 	}
-	if err := work(); err == nil || strings.Contains(look.Reason+err.Error(), "first-key") {
-		t.Errorf("the key is told: %s; %v", look.Reason, err)
+	if err := work(); err == nil || strings.Contains(probe.Reason+err.Error(), "first-key") {
+		t.Errorf("the key is told: %s; %v", probe.Reason, err)
 	}
 	keep(t, file, "second-key")
-	if look := server.Look(soon(t)); look.State != ready {
-		t.Errorf("with the new key: %+v", look)
+	if probe := server.Probe(soon(t)); probe.State != ready {
+		t.Errorf("with the new key: %+v", probe)
 	}
 	keep(t, file, "") // it is being written
-	if look := server.Look(soon(t)); look.State != ready {
-		t.Errorf("while the file is written: %+v", look)
+	if probe := server.Probe(soon(t)); probe.State != ready {
+		t.Errorf("while the file is written: %+v", probe)
 	}
 }
 
@@ -103,8 +103,8 @@ func TestKey_InAHeaderOfItsChoice(t *testing.T) {
 			"rayserve",
 			Config{Target: s.URL, KeyFile: keep(t, filepath.Join(t.TempDir(), "key"), content)},
 		)
-		if look := server.Look(soon(t)); strings.Contains(look.Reason, "401") {
-			t.Errorf("%q: %+v", content, look)
+		if probe := server.Probe(soon(t)); strings.Contains(probe.Reason, "401") {
+			t.Errorf("%q: %+v", content, probe)
 		}
 		s.Close()
 	}
@@ -169,16 +169,16 @@ func TestKey_GRPC(t *testing.T) {
 	))
 	grpc_health_v1.RegisterHealthServer(s, health.NewServer())
 	file := keep(t, filepath.Join(t.TempDir(), "key"), "k")
-	if look := open(t, "grpc-health", Config{Target: listen(t, s), KeyFile: file}).Look(soon(t)); look.State != ready {
-		t.Errorf("got %+v", look)
+	if probe := open(t, "grpc-health", Config{Target: listen(t, s), KeyFile: file}).Probe(soon(t)); probe.State != ready {
+		t.Errorf("got %+v", probe)
 	}
 	if key := <-got; len(key) != 1 || key[0] != "Bearer k" {
 		t.Errorf("the server got the key %q", key)
 	}
 	keep(t, file, "s3cret") // the server repeats it
-	look := open(t, "grpc-health", Config{Target: listen(t, s), KeyFile: file}).Look(soon(t))
-	if !strings.Contains(look.Reason, "[the API key] is wrong") {
-		t.Errorf("the reason is %q", look.Reason)
+	probe := open(t, "grpc-health", Config{Target: listen(t, s), KeyFile: file}).Probe(soon(t))
+	if !strings.Contains(probe.Reason, "[the API key] is wrong") {
+		t.Errorf("the reason is %q", probe.Reason)
 	}
 }
 
@@ -216,8 +216,8 @@ func TestTLS_ServerName(t *testing.T) {
 	defer s.Close()
 	ca := keep(t, filepath.Join(t.TempDir(),
 		"ca.pem"), string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw})))
-	look := open(t, "vllm", Config{Target: s.URL, CAFile: ca, ServerName: "example.com"}).Look(soon(t))
-	if look.State != ready {
-		t.Errorf("got %+v", look)
+	probe := open(t, "vllm", Config{Target: s.URL, CAFile: ca, ServerName: "example.com"}).Probe(soon(t))
+	if probe.State != ready {
+		t.Errorf("got %+v", probe)
 	}
 }

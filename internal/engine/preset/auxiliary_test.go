@@ -12,7 +12,7 @@ import (
 // over lets offline open this preset.
 func (s *triton) over(p pipes) { s.client.over(p) }
 
-func TestLook_AuxiliaryEndpointFails(t *testing.T) {
+func TestProbe_AuxiliaryEndpointFails(t *testing.T) {
 	for _, c := range []struct {
 		preset, endpoint string
 		answers          map[string]reply
@@ -27,7 +27,7 @@ func TestLook_AuxiliaryEndpointFails(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					l := offline(t, c.preset, &fake{
 						answers: kept(c.answers, map[string]reply{c.endpoint: failure}),
-					}).Look(soon(t))
+					}).Probe(soon(t))
 					if l.State != ready || !strings.Contains(l.Warning, "cannot list its models") {
 						t.Errorf("got %+v", l)
 					}
@@ -38,31 +38,31 @@ func TestLook_AuxiliaryEndpointFails(t *testing.T) {
 }
 
 // The holder takes a primary that is LOADING without a model for one that was restarted.
-func TestLook_Scaling(t *testing.T) {
+func TestProbe_Scaling(t *testing.T) {
 	for _, name := range []string{"vllm", "openai"} {
 		f := &fake{answers: vllmFake}
 		s := open(t, name, Config{Target: serve(t, f)})
-		s.Look(soon(t))
+		s.Probe(soon(t))
 		f.change(map[string]reply{"GET /health": vllmScaling, "GET /v1/models": vllmScaling})
-		if l := s.Look(soon(t)); l.State != loading || modelText(l.Models) != "llama" {
+		if l := s.Probe(soon(t)); l.State != loading || modelText(l.Models) != "llama" {
 			t.Errorf("%s: got %+v", name, l)
 		}
 	}
 }
 
-// pollFor looks at a server twice a second, on the fake clock of a synctest bubble.
+// pollFor probes a server twice a second, on the fake clock of a synctest bubble.
 func pollFor(t *testing.T, s Server, d time.Duration) {
 	t.Helper()
 	tick := time.NewTicker(time.Second / 2)
 	defer tick.Stop()
 	for end := time.Now().Add(d); time.Now().Before(end); <-tick.C {
-		if l := s.Look(soon(t)); l.State != ready {
+		if l := s.Probe(soon(t)); l.State != ready {
 			t.Fatalf("got %+v", l)
 		}
 	}
 }
 
-func TestLook_CostlyRequestsAreRare(t *testing.T) {
+func TestProbe_CostlyRequestsAreRare(t *testing.T) {
 	const index = "POST /v2/repository/index"
 	triton := kept(tritonFake, map[string]reply{"GET /v2/models/resnet/ready": ok("")})
 	for _, c := range []struct {
@@ -93,12 +93,12 @@ func TestLook_CostlyRequestsAreRare(t *testing.T) {
 
 // Triton stays ready when its last model is unloaded, so the cached index must not be trusted
 // blindly.
-func TestLook_CachedIndexNoticesUnload(t *testing.T) {
+func TestProbe_CachedIndexNoticesUnload(t *testing.T) {
 	f := &fake{answers: kept(tritonFake, map[string]reply{"GET /v2/models/resnet/ready": ok("")})}
 	s := open(t, "triton", Config{Target: serve(t, f)})
-	s.Look(soon(t))
+	s.Probe(soon(t))
 	f.change(map[string]reply{"GET /v2/models/resnet/ready": not(400), "POST /v2/repository/index": ok(`[]`)})
-	if l := s.Look(soon(t)); l.State != live {
+	if l := s.Probe(soon(t)); l.State != live {
 		t.Errorf("got %+v", l)
 	}
 }

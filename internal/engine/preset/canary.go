@@ -186,7 +186,7 @@ func wrongModel[M any](configured string, models []M, name func(M) string) strin
 }
 
 // noting adds a note, unless it is empty, to the reason of a server that has not loaded its model.
-func (l Look) noting(note string) Look {
+func (l Probe) noting(note string) Probe {
 	if note != "" && l.State == pb.InstanceState_INSTANCE_STATE_LIVE {
 		l.Reason += "; " + note
 	}

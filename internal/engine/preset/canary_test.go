@@ -130,7 +130,7 @@ func TestCanary_Outcomes(t *testing.T) {
 	} {
 		t.Run(c.preset+"/"+c.name, func(t *testing.T) {
 			s := open(t, c.preset, Config{Target: serve(t, &fake{answers: kept(c.base, c.more)})})
-			s.Look(soon(t))
+			s.Probe(soon(t))
 			if err := s.Canary(soon(t)); !errors.Is(err, c.want) {
 				t.Errorf("got %v, want %v", err, c.want)
 			}
@@ -238,14 +238,14 @@ func TestLoadsOnDemand(t *testing.T) {
 	}
 }
 
-func TestLook_WrongModelName(t *testing.T) {
+func TestProbe_WrongModelName(t *testing.T) {
 	for name, answers := range map[string]map[string]reply{
 		"ollama": kept(ollamaFake, map[string]reply{"GET /api/tags": ok(`{"models":[{"name":"a:1"}]}`)}),
 		"llamacpp": kept(llamaFake, map[string]reply{
 			"GET /models": ok(`{"data":[{"id":"a:1","status":{"value":"unloaded"}}]}`),
 		}),
 	} {
-		l := open(t, name, Config{Target: serve(t, &fake{answers: answers}), Model: "b:1"}).Look(soon(t))
+		l := open(t, name, Config{Target: serve(t, &fake{answers: answers}), Model: "b:1"}).Probe(soon(t))
 		if !strings.Contains(l.Reason, `--instance-model is "b:1", but the server has a:1`) {
 			t.Errorf("%s: %+v", name, l)
 		}

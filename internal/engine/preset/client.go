@@ -276,40 +276,40 @@ func short(s string) string {
 	return s
 }
 
-// lost is the Look at a server that gave no answer.
-func lost(err error) Look {
+// lost is the Probe of a server that gave no answer.
+func lost(err error) Probe {
 	if errors.Is(err, errRefused) {
-		return Look{Reach: Refused, Reason: short(err.Error())}
+		return Probe{Reach: Refused, Reason: short(err.Error())}
 	}
 	// net/http has no exported error for a connection that closes before the request is written.
 	hungUp := errors.Is(err, io.EOF) ||
 		errors.Is(err, syscall.ECONNRESET) ||
 		errors.Is(err, syscall.EPIPE) ||
 		strings.Contains(err.Error(), "server closed idle connection")
-	return Look{Reach: Silent, Reason: short(err.Error()), hungUp: hungUp}
+	return Probe{Reach: Silent, Reason: short(err.Error()), hungUp: hungUp}
 }
 
-// seen is the Look at a server that answered.
-func seen(state pb.InstanceState, models []*pb.ModelRef, format string, args ...any) Look {
-	return Look{Reach: Answered, State: state, Models: models, Reason: short(fmt.Sprintf(format, args...))}
+// seen is the Probe of a server that answered.
+func seen(state pb.InstanceState, models []*pb.ModelRef, format string, args ...any) Probe {
+	return Probe{Reach: Answered, State: state, Models: models, Reason: short(fmt.Sprintf(format, args...))}
 }
 
-// strange is the Look at a server that answered a question as its preset does not know it: with
+// strange is the Probe of a server that answered a question as its preset does not know it: with
 // a server error it says itself that it has failed, anything else makes no sense and is often
 // another server.
-func (c *client) strange(ctx context.Context, preset string, a *answer) Look {
+func (c *client) strange(ctx context.Context, preset string, a *answer) Probe {
 	if a.status >= 500 {
 		return seen(pb.InstanceState_INSTANCE_STATE_FAILED, nil, "%s", a)
 	}
 	if a.locked() {
-		return Look{Reach: Silent, Reason: short(a.String()), NeedsKey: true} // it may be the right one
+		return Probe{Reach: Silent, Reason: short(a.String()), NeedsKey: true} // it may be the right one
 	}
 	reason := fmt.Sprintf("%s, which is not what preset %s expects", a, preset)
 	if other := c.answersLike(ctx); other != "" && other != preset {
 		reason = fmt.Sprintf("the server responds like preset %s, not %s: change the preset or the address (%s)",
 			other, preset, a)
 	}
-	return Look{Reach: Silent, Reason: short(reason)}
+	return Probe{Reach: Silent, Reason: short(reason)}
 }
 
 // answersLike says which preset fits the server; empty: none that is known. The server is asked

@@ -16,8 +16,8 @@ import (
 
 // continuation reports whether a gate could have a ready server continue another's chat response.
 // It returns nothing for servers without a chat API.
-func continuation(ctx context.Context, kind string, s Server, look Look) []Finding {
-	switch support, err := checkResume(ctx, kind, s, look); {
+func continuation(ctx context.Context, kind string, s Server, probe Probe) []Finding {
+	switch support, err := checkResume(ctx, kind, s, probe); {
 	case err != nil:
 		return []Finding{{"resume", FindingMissing, err.Error()}}
 	case support == nil:
@@ -42,11 +42,11 @@ func CheckResume(ctx context.Context, kind string, cfg Config, model *pb.ModelRe
 		name := nameOf(model)
 		o.told.Store(&name)
 	}
-	look := s.Look(ctx)
-	if look.State != pb.InstanceState_INSTANCE_STATE_READY { // Ollama would load the model
-		return nil, fmt.Errorf("the server is not ready: %s", look.Reason)
+	probe := s.Probe(ctx)
+	if probe.State != pb.InstanceState_INSTANCE_STATE_READY { // Ollama would load the model
+		return nil, fmt.Errorf("the server is not ready: %s", probe.Reason)
 	}
-	return checkResume(ctx, kind, s, look)
+	return checkResume(ctx, kind, s, probe)
 }
 
 // httpServer is a Server that embeds *client.
@@ -54,7 +54,7 @@ type httpServer interface{ httpClient() *client }
 
 func (c *client) httpClient() *client { return c }
 
-func checkResume(ctx context.Context, kind string, s Server, look Look) (*pb.ResumeSupport, error) {
+func checkResume(ctx context.Context, kind string, s Server, probe Probe) (*pb.ResumeSupport, error) {
 	h, ok := s.(httpServer)
 	if !ok || !kinds.Of(kind).OpenAI {
 		return nil, nil
@@ -70,8 +70,8 @@ func checkResume(ctx context.Context, kind string, s Server, look Look) (*pb.Res
 		fields["model"] = cmp.Or(m.Name, s.model())
 		fields["options"] = s.asRequested(ctx, m).options(map[string]any{})
 	}
-	if fields["model"] == nil && len(look.Models) > 0 {
-		fields["model"] = cmp.Or(c.cfg.Model, look.Models[0].GetName())
+	if fields["model"] == nil && len(probe.Models) > 0 {
+		fields["model"] = cmp.Or(c.cfg.Model, probe.Models[0].GetName())
 	}
 	model, _ := fields["model"].(string)
 	if servesEmbeddings(ctx, s, model) {

@@ -42,28 +42,28 @@ func Examine(ctx context.Context, name string, cfg Config) ([]Finding, error) {
 		return nil, err
 	}
 	defer func() { _ = s.Close() }() // idle connections only
-	look := s.Look(ctx)
-	if look.NeedsKey {
-		return []Finding{{"state", FindingKey, look.Reason}}, nil
+	probe := s.Probe(ctx)
+	if probe.NeedsKey {
+		return []Finding{{"state", FindingKey, probe.Reason}}, nil
 	}
-	if look.Reach != Answered {
-		return []Finding{{"state", FindingFailed, look.Reason}}, nil
+	if probe.Reach != Answered {
+		return []Finding{{"state", FindingFailed, probe.Reason}}, nil
 	}
-	state := strings.ToLower(strings.TrimPrefix(look.State.String(), "INSTANCE_STATE_"))
-	findings := []Finding{{"state", FindingOK, fmt.Sprintf("%s (%s)", state, look.Reason)}}
-	if look.State == pb.InstanceState_INSTANCE_STATE_FAILED {
+	state := strings.ToLower(strings.TrimPrefix(probe.State.String(), "INSTANCE_STATE_"))
+	findings := []Finding{{"state", FindingOK, fmt.Sprintf("%s (%s)", state, probe.Reason)}}
+	if probe.State == pb.InstanceState_INSTANCE_STATE_FAILED {
 		findings[0].Result = FindingFailed
 	}
-	findings = append(findings, models(look))
+	findings = append(findings, models(probe))
 	p, err := s.Progress(ctx)
 	findings = append(findings,
 		finding("progress", err, "%d steps, %d requests running, %d queued", p.Steps, p.Running, p.Queued))
-	if look.State == pb.InstanceState_INSTANCE_STATE_READY {
+	if probe.State == pb.InstanceState_INSTANCE_STATE_READY {
 		begin := time.Now()
 		err = Nudge(ctx, s)
 		findings = append(findings,
 			finding("canary", err, "responded after %v", time.Since(begin).Round(time.Millisecond)))
-		if errors.Is(err, ErrKey) && len(look.Models) == 0 {
+		if errors.Is(err, ErrKey) && len(probe.Models) == 0 {
 			findings[1] = Finding{"models", FindingKey, "the server requires an API key to list its models"}
 		}
 	} else {
@@ -74,16 +74,16 @@ func Examine(ctx context.Context, name string, cfg Config) ([]Finding, error) {
 			findings = append(findings, finding(ability.what, ability.try(ctx), "%s", ability.text))
 		}
 	}
-	if look.State == pb.InstanceState_INSTANCE_STATE_READY {
-		findings = append(findings, continuation(ctx, name, s, look)...)
+	if probe.State == pb.InstanceState_INSTANCE_STATE_READY {
+		findings = append(findings, continuation(ctx, name, s, probe)...)
 	}
 	return findings, nil
 }
 
-func models(look Look) Finding {
+func models(probe Probe) Finding {
 	var names []string
 	digest := false
-	for _, m := range look.Models {
+	for _, m := range probe.Models {
 		name := m.GetName()
 		if m.GetVersion() != "" {
 			name += ":" + m.GetVersion()

@@ -19,7 +19,7 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// This preset is for any server that a command can look at. The target is the command with its
+// This preset is for any server that a command can probe at. The target is the command with its
 // arguments, divided at spaces; there is no shell.
 //
 // It is run as hooks are: in a process group of its own that is killed at the deadline, with
@@ -27,12 +27,12 @@ import (
 // monitor in the Open Cluster Framework (OCF).
 //
 // Its traps:
-//   - What it leaves in the background lives on, and there will be more of it with every look.
-//   - A command that takes longer than the time for one look has not answered.
+//   - What it leaves in the background lives on, and there will be more of it with every probe.
+//   - A command that takes longer than the time for one probe has not answered.
 var _ = register(&Preset{
 	Name: "exec", About: "any server that a command can check",
 	Versions: "resource agent API 1.1", Source: "the Open Cluster Framework",
-	Look: "exit code 0 or 8 of the command is ready, 7 is not running, 9 and others are failed",
+	Probe: "exit code 0 or 8 of the command is ready, 7 is not running, 9 and others are failed",
 	Traps: []string{
 		"Background processes that the command starts keep running.",
 		"A command that exceeds the health check timeout counts as no response.",
@@ -73,19 +73,19 @@ type monitor struct {
 
 func (s *monitor) Close() error { return nil }
 
-func (s *monitor) Look(ctx context.Context) Look {
+func (s *monitor) Probe(ctx context.Context) Probe {
 	ctx, cancel := bound(ctx, s.timeout)
 	defer cancel()
 	code, output, err := s.run(ctx)
 	if err != nil {
-		return Look{Reach: Silent, Reason: short(fmt.Sprintf("%s: %v", s.argv[0], err))}
+		return Probe{Reach: Silent, Reason: short(fmt.Sprintf("%s: %v", s.argv[0], err))}
 	}
 	reason := fmt.Sprintf("%s: exit code %d %s", s.argv[0], code, output)
 	switch code {
 	case ocfOK, ocfRunningMaster:
 		return seen(pb.InstanceState_INSTANCE_STATE_READY, nil, "%s", reason)
 	case ocfNotRunning:
-		return Look{Reach: Refused, Reason: short(reason)}
+		return Probe{Reach: Refused, Reason: short(reason)}
 	case ocfFailedMaster:
 		return seen(pb.InstanceState_INSTANCE_STATE_FAILED, nil, "%s: failed as the primary", reason)
 	}
@@ -95,7 +95,7 @@ func (s *monitor) Look(ctx context.Context) Look {
 // run runs the command to its end and returns its exit code and the beginning of its output. An
 // error says that it could not be started, or had no end in time.
 func (s *monitor) run(ctx context.Context) (code int, output string, err error) {
-	if hung := s.hung.Load(); hung != nil { // there would be one more with every look
+	if hung := s.hung.Load(); hung != nil { // there would be one more with every probe
 		select {
 		case <-hung.Ended:
 			s.hung.Store(nil)

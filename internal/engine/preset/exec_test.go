@@ -42,12 +42,12 @@ func TestExec(t *testing.T) {
 		{"kill -9 $$", Silent, 0, "killed"},
 		{"head -c 100000 /dev/zero | tr '\\0' 'x'", Answered, ready, "xxx..."},
 	} {
-		look := open(t, "exec", Config{Target: script(t, c.text) + " chat"}).Look(soon(t))
+		look := open(t, "exec", Config{Target: script(t, c.text) + " chat"}).Probe(soon(t))
 		if look.Reach != c.reach || look.State != c.state || !strings.Contains(look.Reason, c.reason) {
 			t.Errorf("%s: got %+v, want %q", c.text, look, c.reason)
 		}
 	}
-	look := open(t, "exec", Config{Target: "/nowhere/look"}).Look(soon(t))
+	look := open(t, "exec", Config{Target: "/nowhere/look"}).Probe(soon(t))
 	if look.Reach != Silent || !strings.Contains(look.Reason, "start the command") {
 		t.Errorf("no such command: got %+v", look)
 	}
@@ -58,14 +58,14 @@ func TestExecHangsInTheKernel(t *testing.T) {
 	ended, file := make(chan struct{}), filepath.Join(t.TempDir(), "looks")
 	s := open(t, "exec", Config{Target: script(t, "echo >> "+file)})
 	s.(*monitor).hung.Store(&proc.HungError{Ended: ended})
-	if look := s.Look(soon(t)); look.Reach != Silent || !strings.Contains(look.Reason, "stuck in the kernel") {
+	if look := s.Probe(soon(t)); look.Reach != Silent || !strings.Contains(look.Reason, "stuck in the kernel") {
 		t.Errorf("got %+v", look)
 	}
 	if _, err := os.Stat(file); err == nil {
 		t.Error("another command was started")
 	}
 	close(ended)
-	if look := s.Look(soon(t)); look.State != ready {
+	if look := s.Probe(soon(t)); look.State != ready {
 		t.Errorf("after its end: got %+v", look)
 	}
 }
@@ -78,7 +78,7 @@ func TestExecIsKilled(t *testing.T) {
 		Target:  script(t, fmt.Sprintf("sleep 60 & echo $! > %s; wait", file)),
 		Timeout: time.Second,
 	})
-	if look := s.Look(t.Context()); look.Reach != Silent || !strings.Contains(look.Reason, "timed out") {
+	if look := s.Probe(t.Context()); look.Reach != Silent || !strings.Contains(look.Reason, "timed out") {
 		t.Errorf("got %+v", look)
 	}
 	raw, err := os.ReadFile(file)

@@ -33,9 +33,9 @@ type Preset struct {
 	// Port is the server's usual one; 0: it has none.
 	Port int `json:"port,omitempty"`
 
-	// Look says how the state is seen, Progress which counters are read, and so on for the
+	// Probe says how the state is seen, Progress which counters are read, and so on for the
 	// calls of Server.
-	Look     string `json:"look"`
+	Probe    string `json:"look"`
 	Progress string `json:"progress,omitempty"`
 	Canary   string `json:"canary,omitempty"`
 	Load     string `json:"load,omitempty"`

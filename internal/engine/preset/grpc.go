@@ -33,7 +33,7 @@ var _ = register(&Preset{
 	About:    "any gRPC server with the standard health service",
 	Versions: "grpc.health.v1",
 	Source:   "the protocol specification",
-	Look: "Check: SERVING is ready; NOT_SERVING is loading before that, and failed after it. " +
+	Probe: "Check: SERVING is ready; NOT_SERVING is loading before that, and failed after it. " +
 		"The model is the name of the service, empty for the whole server",
 	Traps: []string{"The health service reports the server's own view, not whether the engine works."},
 	open: func(cfg Config) (Server, error) {
@@ -48,25 +48,25 @@ type grpcHealth struct {
 	record
 }
 
-func (s *grpcHealth) Look(ctx context.Context) Look {
+func (s *grpcHealth) Probe(ctx context.Context) Probe {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
-	return s.settle(s.look(ctx))
+	return s.settle(s.probe(ctx))
 }
 
-func (s *grpcHealth) look(ctx context.Context) Look {
+func (s *grpcHealth) probe(ctx context.Context) Probe {
 	service := s.cfg.Model
 	asked := fmt.Sprintf("Check %q", service)
 	resp, err := health.NewHealthClient(s.conn).Check(ctx, &health.HealthCheckRequest{Service: service})
 	switch status.Code(err) {
 	case codes.OK:
 	case codes.NotFound:
-		return Look{
+		return Probe{
 			Reach:  Silent,
 			Reason: asked + ": the server has no such service: set the model to the service name, or leave it empty",
 		}
 	case codes.Unimplemented:
-		return Look{
+		return Probe{
 			Reach:  Silent,
 			Reason: asked + ": the server speaks gRPC but has no health service: use preset tcp, or oip",
 		}
@@ -135,9 +135,9 @@ func (c *grpcClient) Close() error {
 	return nil
 }
 
-// lost is the Look at a server whose call failed with err. gRPC does not say whether the port
+// lost is the Probe of a server whose call failed with err. gRPC does not say whether the port
 // refuses.
-func (c *grpcClient) lost(ctx context.Context, err error) Look {
+func (c *grpcClient) lost(ctx context.Context, err error) Probe {
 	conn, derr := dial(ctx, "tcp", c.cfg.Target)
 	if errors.Is(derr, errRefused) {
 		return lost(derr)
@@ -145,12 +145,12 @@ func (c *grpcClient) lost(ctx context.Context, err error) Look {
 	if derr == nil {
 		_ = conn.Close() // nothing was written to it
 	}
-	look := Look{Reach: Silent, Reason: short(fmt.Sprintf("%s: %s", c.cfg.Target, words(err)))}
+	probe := Probe{Reach: Silent, Reason: short(fmt.Sprintf("%s: %s", c.cfg.Target, words(err)))}
 	if code := status.Code(err); code == codes.Unauthenticated || code == codes.PermissionDenied {
-		look.Reason += asksForKey
-		look.NeedsKey = true
+		probe.Reason += asksForKey
+		probe.NeedsKey = true
 	}
-	return look
+	return probe
 }
 
 // words is the message of a gRPC error, without its code.

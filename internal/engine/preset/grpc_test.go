@@ -50,9 +50,9 @@ func TestGRPCHealth(t *testing.T) {
 		{"engine", "NOT_SERVING", Answered, loading},
 		{"other", "no such service", Silent, 0},
 	} {
-		look := open(t, "grpc-health", Config{Target: addr, Model: c.service}).Look(soon(t))
-		if look.Reach != c.reach || look.State != c.state || !strings.Contains(look.Reason, c.reason) {
-			t.Errorf("%q: got %+v", c.service, look)
+		probe := open(t, "grpc-health", Config{Target: addr, Model: c.service}).Probe(soon(t))
+		if probe.Reach != c.reach || probe.State != c.state || !strings.Contains(probe.Reason, c.reason) {
+			t.Errorf("%q: got %+v", c.service, probe)
 		}
 	}
 	engine := open(t, "grpc-health", Config{Target: addr, Model: "engine"})
@@ -61,16 +61,16 @@ func TestGRPCHealth(t *testing.T) {
 		state   pb.InstanceState
 	}{{grpc_health_v1.HealthCheckResponse_SERVING, ready}, {grpc_health_v1.HealthCheckResponse_NOT_SERVING, failed}} {
 		h.SetServingStatus("engine", c.serving)
-		if look := engine.Look(soon(t)); look.State != c.state {
-			t.Errorf("%v: got %+v", c.serving, look)
+		if probe := engine.Probe(soon(t)); probe.State != c.state {
+			t.Errorf("%v: got %+v", c.serving, probe)
 		}
 	}
 	if name, _, err := Recognise(soon(t), Config{Target: addr}); name != "grpc-health" || err != nil {
 		t.Errorf("recognised as %s, %v", name, err)
 	}
-	look := open(t, "grpc-health", Config{Target: listen(t, grpc.NewServer())}).Look(soon(t))
-	if !strings.Contains(look.Reason, "no health service") {
-		t.Errorf("without the service: got %+v", look)
+	probe := open(t, "grpc-health", Config{Target: listen(t, grpc.NewServer())}).Probe(soon(t))
+	if !strings.Contains(probe.Reason, "no health service") {
+		t.Errorf("without the service: got %+v", probe)
 	}
 }
 
@@ -133,8 +133,8 @@ func TestOIPOverGRPC(t *testing.T) {
 	}}
 	addr := listen(t, grpc.NewServer(grpc.UnknownServiceHandler(o.handle)))
 	s := open(t, "oip", Config{Target: addr})
-	if look := s.Look(soon(t)); look.State != ready || modelText(look.Models) != "resnet:2" {
-		t.Errorf("got %+v", look)
+	if probe := s.Probe(soon(t)); probe.State != ready || modelText(probe.Models) != "resnet:2" {
+		t.Errorf("got %+v", probe)
 	}
 	if err := s.Canary(soon(t)); err != nil {
 		t.Error(err)
@@ -159,8 +159,8 @@ func TestOIPOverGRPC(t *testing.T) {
 	o.mu.Lock()
 	o.answers["RepositoryIndex"] = []byte{0xff}
 	o.mu.Unlock()
-	look := open(t, "oip", Config{Target: addr}).Look(soon(t))
-	if look.State != ready || !strings.Contains(look.Warning, "cannot list") {
-		t.Errorf("garbage: got %+v", look)
+	probe := open(t, "oip", Config{Target: addr}).Probe(soon(t))
+	if probe.State != ready || !strings.Contains(probe.Warning, "cannot list") {
+		t.Errorf("garbage: got %+v", probe)
 	}
 }

@@ -17,7 +17,7 @@ import (
 var _ = register(&Preset{
 	Name: "http", About: "any server with a health URL",
 	Versions: "any", Source: "HTTP",
-	Look: "GET of the target: 200 is ready; 503 is loading before that, and failed after it. " +
+	Probe: "GET of the target: 200 is ready; 503 is loading before that, and failed after it. " +
 		"A server without that route is ready when it responds at all",
 	Traps: []string{"Most health URLs still respond while the engine hangs: give the server a canary of its own."},
 	open: func(cfg Config) (Server, error) {
@@ -35,15 +35,15 @@ type plainHTTP struct {
 	record
 }
 
-func (s *plainHTTP) Look(ctx context.Context) Look {
-	look := s.settle(s.look(ctx))
-	if s.cfg.Strict && look.State == pb.InstanceState_INSTANCE_STATE_FAILED {
-		look.State = pb.InstanceState_INSTANCE_STATE_DOWN // it may recover, so it is not restarted at once
+func (s *plainHTTP) Probe(ctx context.Context) Probe {
+	probe := s.settle(s.probe(ctx))
+	if s.cfg.Strict && probe.State == pb.InstanceState_INSTANCE_STATE_FAILED {
+		probe.State = pb.InstanceState_INSTANCE_STATE_DOWN // it may recover, so it is not restarted at once
 	}
-	return look
+	return probe
 }
 
-func (s *plainHTTP) look(ctx context.Context) Look {
+func (s *plainHTTP) probe(ctx context.Context) Probe {
 	a, err := s.get(ctx, "")
 	switch {
 	case err != nil:
@@ -53,16 +53,16 @@ func (s *plainHTTP) look(ctx context.Context) Look {
 	case a.status == http.StatusServiceUnavailable:
 		return seen(pb.InstanceState_INSTANCE_STATE_LOADING, nil, "%s", a)
 	case a.locked() && s.cfg.KeyFile != "":
-		return Look{Reach: Silent, Reason: short(a.String()), NeedsKey: true}
+		return Probe{Reach: Silent, Reason: short(a.String()), NeedsKey: true}
 	case s.cfg.Strict, a.status >= http.StatusInternalServerError && !a.missing():
 		return seen(pb.InstanceState_INSTANCE_STATE_FAILED, nil, "%s", a)
 	}
 
 	// The program has no health route, or the path is mistyped. The warning leaves out the
 	// response's text, which may change with each probe.
-	look := seen(pb.InstanceState_INSTANCE_STATE_READY, nil, "%s", a)
-	look.Warning = fmt.Sprintf("no health route (%s: %d), so any response counts as ready", a.asked, a.status)
-	return look
+	probe := seen(pb.InstanceState_INSTANCE_STATE_READY, nil, "%s", a)
+	probe.Warning = fmt.Sprintf("no health route (%s: %d), so any response counts as ready", a.asked, a.status)
+	return probe
 }
 
 func (s *plainHTTP) Canary(ctx context.Context) error {

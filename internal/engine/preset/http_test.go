@@ -18,12 +18,12 @@ func TestHTTP_Reason(t *testing.T) {
 	s := httptest.NewServer(http.NotFoundHandler())
 	defer s.Close()
 	for target, asked := range map[string]string{s.URL: "GET /", s.URL + "/healthz?key=no": "GET /healthz"} {
-		look := open(t, "http", Config{Target: target}).Look(soon(t))
-		if want := asked + ": 404 page not found"; look.Reason != want {
-			t.Errorf("%s: %q, want %q", target, look.Reason, want)
+		probe := open(t, "http", Config{Target: target}).Probe(soon(t))
+		if want := asked + ": 404 page not found"; probe.Reason != want {
+			t.Errorf("%s: %q, want %q", target, probe.Reason, want)
 		}
-		if want := "no health route (" + asked + ": 404), so any response counts as ready"; look.Warning != want {
-			t.Errorf("%s: %q, want %q", target, look.Warning, want)
+		if want := "no health route (" + asked + ": 404), so any response counts as ready"; probe.Warning != want {
+			t.Errorf("%s: %q, want %q", target, probe.Warning, want)
 		}
 	}
 }
@@ -52,8 +52,8 @@ func TestHTTP_States(t *testing.T) {
 		{503, pb.InstanceState_INSTANCE_STATE_FAILED, false},
 	} {
 		status.Store(step.status)
-		if look := server.Look(soon(t)); look.State != step.state || (look.Warning != "") != step.warns {
-			t.Errorf("got %+v, want %+v", look, step)
+		if probe := server.Probe(soon(t)); probe.State != step.state || (probe.Warning != "") != step.warns {
+			t.Errorf("got %+v, want %+v", probe, step)
 		}
 	}
 }

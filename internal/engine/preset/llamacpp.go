@@ -48,7 +48,7 @@ var _ = register(&Preset{
 	Versions: "2026 builds",
 	Source:   "sources of ggml-org/llama.cpp",
 	Port:     8080,
-	Look: "GET /health: 503 while loading; GET /models: status of each model of a router; GET /props: " +
+	Probe: "GET /health: 503 while loading; GET /models: status of each model of a router; GET /props: " +
 		"is_sleeping",
 	Progress: "llamacpp:n_decode_total, llamacpp:tokens_predicted_total, " +
 		"llamacpp:requests_processing and llamacpp:requests_deferred of GET /metrics",
@@ -83,8 +83,8 @@ type llamacpp struct {
 	steps atomic.Uint64
 	// completed is the last value of Progress.Completed.
 	completed atomic.Uint64
-	// pages have the counters, as of the last look: one for each model that is awake. nil: there
-	// was no look.
+	// pages have the counters, as of the last probe: one for each model that is awake. nil: there
+	// was no probe.
 	pages atomic.Pointer[[]string]
 	// worked: the configured model was in a router's memory, and has not been taken out since.
 	worked atomic.Bool
@@ -121,7 +121,7 @@ func (s *llamacpp) models(ctx context.Context) ([]llama, error) {
 	return list.Data, nil
 }
 
-func (s *llamacpp) Look(ctx context.Context) Look {
+func (s *llamacpp) Probe(ctx context.Context) Probe {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
 	health, err := s.get(ctx, "/health")
@@ -141,7 +141,7 @@ func (s *llamacpp) Look(ctx context.Context) Look {
 		return s.strange(ctx, "llamacpp", health)
 	}
 	if len(models) == 0 || models[0].Status != nil {
-		return s.lookAtRouter(ctx, models).noting(wrongModel(s.cfg.Model, models, func(m llama) string { return m.ID }))
+		return s.probeRouter(ctx, models).noting(wrongModel(s.cfg.Model, models, func(m llama) string { return m.ID }))
 	}
 	found := []*pb.ModelRef{{Name: models[0].ID}}
 	var props struct {
@@ -155,8 +155,8 @@ func (s *llamacpp) Look(ctx context.Context) Look {
 	return seen(pb.InstanceState_INSTANCE_STATE_READY, found, "%s", health)
 }
 
-// lookAtRouter is the state of the configured model, or the best of all.
-func (s *llamacpp) lookAtRouter(ctx context.Context, models []llama) Look {
+// probeRouter is the state of the configured model, or the best of all.
+func (s *llamacpp) probeRouter(ctx context.Context, models []llama) Probe {
 	var ready []*pb.ModelRef
 	state := pb.InstanceState_INSTANCE_STATE_LIVE
 	reason := "GET /models: no model is loaded"
@@ -215,7 +215,7 @@ func (s *llamacpp) Progress(ctx context.Context) (Progress, error) {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
 	if s.pages.Load() == nil {
-		s.Look(ctx) // to read them unseen could wake it
+		s.Probe(ctx) // to read them unseen could wake it
 	}
 	pages := []string{llamaPage}
 	if known := s.pages.Load(); known != nil {
@@ -344,12 +344,12 @@ func (s *llamacpp) find(ctx context.Context, name string) (llama, error) {
 		hastate.ErrPrecondition, name)
 }
 
-// Silence looks each time: a model that was asleep, or out of memory, may have got a request since.
+// Silence probes each time: a model that was asleep, or out of memory, may have got a request since.
 func (s *llamacpp) Silence(ctx context.Context) error {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
 	return s.idle(ctx, func(ctx context.Context) (Progress, error) {
-		s.Look(ctx)
+		s.Probe(ctx)
 		p, err := s.Progress(ctx)
 		if s.loads.Load() {
 			p.Queued++

@@ -28,7 +28,7 @@ func TestLlama_Asleep(t *testing.T) {
 	s := open(t, "llamacpp", Config{Target: serve(t, f)})
 	want := func(state pb.InstanceState, steps uint64, running uint32) {
 		t.Helper()
-		if l := s.Look(soon(t)); l.State != state {
+		if l := s.Probe(soon(t)); l.State != state {
 			t.Errorf("got %+v, want %v", l, state)
 		}
 		if p, err := s.Progress(soon(t)); err != nil || p.Steps != steps || p.Running != running {
@@ -51,9 +51,9 @@ func TestLlama_Asleep(t *testing.T) {
 	want(ready, 250, 1)
 }
 
-// TestLlama_ReadWhileLooking: neither the first reading of the counters nor one beside a look wakes
+// TestLlama_ReadWhileProbing: neither the first reading of the counters nor one beside a probe wakes
 // a server that sleeps.
-func TestLlama_ReadWhileLooking(t *testing.T) {
+func TestLlama_ReadWhileProbing(t *testing.T) {
 	f := &fake{
 		answers: kept(llamaFake, map[string]reply{
 			"GET /metrics": ok(llamaMetrics),
@@ -64,7 +64,7 @@ func TestLlama_ReadWhileLooking(t *testing.T) {
 	var s Server
 	var reads atomic.Int32
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/props" && reads.Add(1) == 2 { // in the second look
+		if r.URL.Path == "/props" && reads.Add(1) == 2 { // in the second probe
 			if _, err := s.Progress(r.Context()); err != nil {
 				t.Error(err)
 			}
@@ -76,8 +76,8 @@ func TestLlama_ReadWhileLooking(t *testing.T) {
 	if _, err := s.Progress(soon(t)); err != nil || f.got("GET /metrics") {
 		t.Errorf("the first reading wakes it: %v", err)
 	}
-	if l := s.Look(soon(t)); l.State != warm || f.got("GET /metrics") {
-		t.Errorf("a reading beside a look wakes it: %+v", l)
+	if l := s.Probe(soon(t)); l.State != warm || f.got("GET /metrics") {
+		t.Errorf("a reading beside a probe wakes it: %+v", l)
 	}
 }
 
@@ -95,7 +95,7 @@ func TestLlama_Router(t *testing.T) {
 		"POST /v1/completions": ok(`{}`),
 	})}
 	s := open(t, "llamacpp", Config{Target: serve(t, f)})
-	s.Look(soon(t))
+	s.Probe(soon(t))
 	if p, err := s.Progress(soon(t)); err != nil || p != (Progress{}) {
 		t.Errorf("nothing is loaded: got %+v, %v", p, err)
 	}
@@ -145,7 +145,7 @@ func TestLlama_RouterFailed(t *testing.T) {
 		f.mu.Lock()
 		f.answers["GET /models"] = ok(`{"data":[{"id":"a","status":` + c.status + `}]}`)
 		f.mu.Unlock()
-		if l := s.Look(soon(t)); l.State != c.want {
+		if l := s.Probe(soon(t)); l.State != c.want {
 			t.Errorf("%d: %s: got %+v, want %v", i, c.status, l, c.want)
 		}
 	}

@@ -23,7 +23,7 @@ var _ = register(&Preset{
 	Versions: "1.7",
 	Source:   "sources of SeldonIO/MLServer",
 	Port:     8080,
-	Look:     "GET /v2/health/live and /v2/health/ready; POST /v2/repository/index",
+	Probe:    "GET /v2/health/live and /v2/health/ready; POST /v2/repository/index",
 	Progress: "model_infer_request_success_total, " +
 		"model_infer_request_failure_total and rest_server_requests_in_progress of port 8082",
 	Canary: "an inference of zeros, in the shape that the model's metadata specifies",

@@ -29,7 +29,7 @@ var oipPreset = register(&Preset{
 	About:    "any server of the Open Inference Protocol, over HTTP or gRPC",
 	Versions: "protocol V2",
 	Source:   "the protocol specification",
-	Look:     "health/live, health/ready and, if the server has it, the index of its repository",
+	Probe:    "health/live, health/ready and, if the server has it, the index of its repository",
 	Canary: "an inference of zeros, in the shape that the model's metadata specifies; " +
 		"one token from POST /v2/models/{model}/generate if the model streams its response",
 	Load: "load and unload of the repository extension",
@@ -68,7 +68,7 @@ type wire interface {
 	// bound gives a context without a deadline one.
 	bound(ctx context.Context) (context.Context, context.CancelFunc)
 	// alive returns what is seen of a server that is not live, nil for one that is.
-	alive(ctx context.Context) *Look
+	alive(ctx context.Context) *Probe
 	// ready asks for one model, or for the server if its name is empty. The text is the evidence.
 	ready(ctx context.Context, model string) (bool, string, error)
 	// index lists the repository. An error that matches ErrUnsupported: there is no such extension.
@@ -100,7 +100,7 @@ func newOIP(name lacks, preset string, c *client) *oip {
 	return s
 }
 
-func (s *oip) Look(ctx context.Context) Look {
+func (s *oip) Probe(ctx context.Context) Probe {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
 	if l := s.alive(ctx); l != nil {
@@ -133,7 +133,7 @@ func (s *oip) Look(ctx context.Context) Look {
 
 // judge makes a state of what a server says of the configured model, or of all if there is none.
 // listed says that the server has a list of models.
-func (s *oip) judge(ready bool, evidence string, entries []entry, listed bool) Look {
+func (s *oip) judge(ready bool, evidence string, entries []entry, listed bool) Probe {
 	var (
 		found                      []*pb.ModelRef
 		loading, failed, unloading string

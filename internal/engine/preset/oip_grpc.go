@@ -36,12 +36,12 @@ func (w *oipGRPC) yes(ctx context.Context, method, model string) (bool, error) {
 	return response.GetValue(), err
 }
 
-func (w *oipGRPC) alive(ctx context.Context) *Look {
+func (w *oipGRPC) alive(ctx context.Context) *Probe {
 	live, err := w.yes(ctx, "ServerLive", "")
-	var l Look
+	var l Probe
 	switch {
 	case status.Code(err) == codes.Unimplemented:
-		l = Look{
+		l = Probe{
 			Reach: Silent,
 			Reason: w.cfg.Target +
 				": the server speaks gRPC but not the Open Inference Protocol: use preset grpc-health",

@@ -49,9 +49,9 @@ type oipHTTP struct {
 	preset string
 }
 
-func (w *oipHTTP) alive(ctx context.Context) *Look {
+func (w *oipHTTP) alive(ctx context.Context) *Probe {
 	a, err := w.get(ctx, "/v2/health/live")
-	var l Look
+	var l Probe
 	switch {
 	case err != nil:
 		l = lost(err)

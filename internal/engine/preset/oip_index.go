@@ -71,7 +71,7 @@ func (s *oip) cachedIndex(ctx context.Context, ready bool) *repositoryIndex {
 }
 
 // stillLoaded checks a model of a cached index, because a server stays ready when its last model
-// is unloaded. Look has already checked a configured model.
+// is unloaded. Probe has already checked a configured model.
 func (s *oip) stillLoaded(ctx context.Context, entries []entry) bool {
 	model := s.firstReady(entries)
 	if s.model != "" || model == "" {
@@ -81,5 +81,5 @@ func (s *oip) stillLoaded(ctx context.Context, entries []entry) bool {
 	return err == nil && ready
 }
 
-// invalidateIndex makes the next Look list the repository.
+// invalidateIndex makes the next Probe list the repository.
 func (s *oip) invalidateIndex() { s.listing.Store(&repositoryIndex{}) }

@@ -57,7 +57,7 @@ import (
 //   - With 0.24.0 a load whose runner dies gets no answer at all, and the model is not on the list.
 //     0.6.8 says so at once. It dies for want of memory, or as another program has taken the port
 //     that the server had found free for it.
-//   - Before release 0.32.4 the list is read without a lock: a look in the moment in which a model
+//   - Before release 0.32.4 the list is read without a lock: a probe in the moment in which a model
 //     comes or goes may end the server (ollama#17376).
 //   - From release 0.32.4 on the list gives no answer while a model is being loaded, or while the
 //     server waits up to 10 s for a runner that hangs.
@@ -67,7 +67,7 @@ var _ = register(&Preset{
 	Versions: "0.6.8 to 0.33",
 	Source:   "sources of ollama/ollama",
 	Port:     11434,
-	Look:     "GET /api/ps: ready when the model is in memory, with its digest",
+	Probe:    "GET /api/ps: ready when the model is in memory, with its digest",
 	Canary:   "one token from POST /api/generate, or POST /api/embed for an embedding model",
 	Load: "POST /api/generate without a prompt, and keep_alive -1 to load or 0 to unload; " +
 		"the model is NAME:VERSION",
@@ -120,7 +120,7 @@ type ollama struct {
 	store atomic.Pointer[storeList]
 
 	mu sync.Mutex
-	// held are the models that have been in memory since a former look.
+	// held are the models that have been in memory since a former probe.
 	held []loaded
 	// last is the one that counts as it was in memory last.
 	last loaded
@@ -196,9 +196,9 @@ func (s *ollama) memory(ctx context.Context) (*answer, []loaded, error) {
 	return a, list.Models, nil
 }
 
-// Look says LIVE, not LOADING, of a server that loads its model: a request with other options makes
+// Probe says LIVE, not LOADING, of a server that loads its model: a request with other options makes
 // a primary load it anew, and would make the next one.
-func (s *ollama) Look(ctx context.Context) Look {
+func (s *ollama) Probe(ctx context.Context) Probe {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
 	limited, cancelList := half(ctx)
@@ -228,7 +228,7 @@ func (s *ollama) pullAdvice(model string) string {
 }
 
 // state is how the server stands with some models in memory, out of those that it lists.
-func (s *ollama) state(why string, models []loaded, listed int) Look {
+func (s *ollama) state(why string, models []loaded, listed int) Probe {
 	var found []*pb.ModelRef
 	name := s.model()
 	for _, m := range models {
@@ -261,7 +261,7 @@ func (s *ollama) settled(ctx context.Context, models []loaded) []loaded {
 			return false
 		}
 		if !asked {
-			_, again, _ = s.memory(ctx) // without an answer the next look will tell
+			_, again, _ = s.memory(ctx) // without an answer the next probe will tell
 			asked = true
 		}
 		now, ok := find(again, m.Name)
@@ -290,9 +290,9 @@ func (s *ollama) again(name string) loaded {
 	return m
 }
 
-// unlisted is the Look at a server that does not list its models. If it answers otherwise it loads
+// unlisted is the Probe of a server that does not list its models. If it answers otherwise it loads
 // one, or its runner hangs, which only a canary shows.
-func (s *ollama) unlisted(ctx context.Context, why error) Look {
+func (s *ollama) unlisted(ctx context.Context, why error) Probe {
 	if errors.Is(why, errRefused) {
 		return lost(why)
 	}

@@ -19,7 +19,7 @@ type swappingOllama struct {
 	*ollama
 	latest atomic.Pointer[swapState]
 
-	lookMu sync.Mutex // guards all below
+	probeMu sync.Mutex // guards all below
 	// runners is equal for the models that share a runner, by their digests. It is "" if it is unknown.
 	runners map[string]string
 	// wasOnGPU has the digests of the models that have had memory on a GPU.
@@ -32,8 +32,8 @@ type swapState struct {
 	memory evidence.Memory
 }
 
-// Look says READY of a server without a model in memory too, and of one that is loading a model.
-func (s *swappingOllama) Look(ctx context.Context) Look {
+// Probe says READY of a server without a model in memory too, and of one that is loading a model.
+func (s *swappingOllama) Probe(ctx context.Context) Probe {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
 	limited, cancelList := half(ctx)
@@ -65,8 +65,8 @@ func (s *swappingOllama) Look(ctx context.Context) Look {
 // noteMemory updates the result of InMemory. It returns a model that was on a GPU before, if none is
 // now, and otherwise "".
 func (s *swappingOllama) noteMemory(ctx context.Context, models []loaded) (fellToCPU string) {
-	s.lookMu.Lock()
-	defer s.lookMu.Unlock()
+	s.probeMu.Lock()
+	defer s.probeMu.Unlock()
 	before, _ := s.InMemory()
 
 	var state swapState
@@ -96,7 +96,7 @@ func (s *swappingOllama) noteMemory(ctx context.Context, models []loaded) (fellT
 	return fellToCPU
 }
 
-// InMemory returns the models that were in memory at the last Look, or on their way there, and more
+// InMemory returns the models that were in memory at the last Probe, or on their way there, and more
 // about them.
 func (s *swappingOllama) InMemory() ([]*pb.ModelRef, evidence.Memory) {
 	if state := s.latest.Load(); state != nil {

@@ -31,7 +31,7 @@ func TestOllama_Swapping(t *testing.T) {
 			}}
 			s := open(t, "ollama", Config{Target: serve(t, f), Model: "*"}).(*swappingOllama)
 
-			l := s.Look(soon(t))
+			l := s.Probe(soon(t))
 			if l.State != pb.InstanceState_INSTANCE_STATE_READY || len(l.Models) > 0 {
 				t.Errorf("got %+v, want READY without a model", l)
 			}
@@ -84,7 +84,7 @@ func TestOllama_SwappingFindsVariants(t *testing.T) {
 	}
 	s := open(t, "ollama", Config{Target: serve(t, f), Model: "*"}).(*swappingOllama)
 	for range shown {
-		s.Look(soon(t))
+		s.Probe(soon(t))
 	}
 	if _, memory := s.InMemory(); !maps.Equal(memory.Variants, map[string]string{"terse": "base"}) {
 		t.Errorf("the variants are %v", memory.Variants)
@@ -105,7 +105,7 @@ func TestOllama_SwappingNoticesTheCPU(t *testing.T) {
 		f.mu.Lock()
 		f.answers["GET /api/ps"] = ok(`{"models":[` + step[0] + `]}`)
 		f.mu.Unlock()
-		warning := s.Look(soon(t)).Warning
+		warning := s.Probe(soon(t)).Warning
 		if model, _, _ := strings.Cut(warning, " was on a GPU"); model != step[1] {
 			t.Errorf("with %s, the warning is %q", step[0], warning)
 		}

@@ -47,7 +47,7 @@ func ollamaLoading(t *testing.T) {
 	s := offline(t, "ollama", f)
 	want := func(state pb.InstanceState, reason string) {
 		t.Helper()
-		if l := s.Look(soon(t)); l.Reach != Answered || l.State != state || !strings.Contains(l.Reason, reason) {
+		if l := s.Probe(soon(t)); l.Reach != Answered || l.State != state || !strings.Contains(l.Reason, reason) {
 			t.Errorf("got %+v, want %v with %q", l, state, reason)
 		}
 	}
@@ -64,10 +64,10 @@ func ollamaLoading(t *testing.T) {
 
 	// From 0.32.4 on there is no list meanwhile.
 	change(func() { f.answers["GET /api/ps"] = hangs })
-	briefly := func(s Server) Look {
+	briefly := func(s Server) Probe {
 		ctx, cancel := bound(t.Context(), 2*time.Second) // half of it is for what answers
 		defer cancel()
-		return s.Look(ctx)
+		return s.Probe(ctx)
 	}
 	if l := briefly(s); l.State != ready || !strings.Contains(l.Reason, "is blocked") {
 		t.Errorf("with a model that it had: %+v", l)
@@ -88,12 +88,12 @@ func TestOllama_MuteLoad(t *testing.T) { synctest.Test(t, ollamaMuteLoad) }
 func ollamaMuteLoad(t *testing.T) {
 	t.Helper()
 	const listed = `{"models":[{"name":"a:latest","digest":"00"}]}`
-	asked, looks := 0, 0
+	asked, probes := 0, 0
 	f := &fake{answers: map[string]reply{"GET /api/ps": ok(`{"models":[]}`)}}
 	f.on = func(request string) {
 		switch request {
 		case "GET /api/ps":
-			looks++
+			probes++
 			fallthrough
 		case "GET /api/tags":
 			return
@@ -106,8 +106,8 @@ func ollamaMuteLoad(t *testing.T) {
 	}
 	s := offline(t, "ollama", f).(*ollama)
 	s.patience = 20 * time.Millisecond
-	if err := s.Load(soon(t), &pb.ModelRef{Name: "a"}); err != nil || asked != 3 || looks != 3 {
-		t.Errorf("%v after %d requests and %d looks", err, asked, looks)
+	if err := s.Load(soon(t), &pb.ModelRef{Name: "a"}); err != nil || asked != 3 || probes != 3 {
+		t.Errorf("%v after %d requests and %d probes", err, asked, probes)
 	}
 	for _, c := range []struct {
 		name     string
@@ -148,7 +148,7 @@ func TestOllama_LoadsAsBefore(t *testing.T) {
 		"GET /api/tags": ok(`{}`),
 	}}
 	s := open(t, "ollama", Config{Target: serve(t, f), Model: "a"})
-	if l := s.Look(soon(t)); l.State != pb.InstanceState_INSTANCE_STATE_READY {
+	if l := s.Probe(soon(t)); l.State != pb.InstanceState_INSTANCE_STATE_READY {
 		t.Fatalf("got %+v", l)
 	}
 	answers := func(ps, generate reply) {
@@ -157,7 +157,7 @@ func TestOllama_LoadsAsBefore(t *testing.T) {
 		f.answers["GET /api/ps"], f.answers["POST /api/generate"] = ps, generate
 	}
 	answers(ok(`{"models":[]}`), says(500, `{"error":"model requires more system memory"}`))
-	if l := s.Look(soon(t)); l.State != pb.InstanceState_INSTANCE_STATE_LIVE {
+	if l := s.Probe(soon(t)); l.State != pb.InstanceState_INSTANCE_STATE_LIVE {
 		t.Fatalf("got %+v", l)
 	}
 	for _, want := range []string{

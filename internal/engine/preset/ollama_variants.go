@@ -17,7 +17,7 @@ import (
 var runnerParameter = regexp.MustCompile(`(?m)^(?:num_ctx|num_batch|num_gpu|main_gpu|use_mmap|num_thread) .*$`)
 
 // findVariants returns the pulled models that a model in memory serves too, with that model's name.
-// s.lookMu must be held.
+// s.probeMu must be held.
 func (s *swappingOllama) findVariants(ctx context.Context, inMemory []loaded) map[string]string {
 	pulled := s.recentlyStored(ctx)
 	s.learnOneRunner(ctx, pulled)

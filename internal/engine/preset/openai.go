@@ -25,7 +25,7 @@ var openaiPreset = register(&Preset{
 	About:    "any server of the OpenAI API",
 	Versions: "API v1",
 	Source:   "the API's public reference",
-	Look:     "GET /v1/models lists models: ready",
+	Probe:    "GET /v1/models lists models: ready",
 	Canary: "one token from POST /v1/completions, /v1/chat/completions, /v1/embeddings or /v1/rerank, " +
 		"whichever the model takes",
 	Traps: []string{
@@ -48,13 +48,13 @@ type openai struct {
 	record
 }
 
-func (s *openai) Look(ctx context.Context) Look {
+func (s *openai) Probe(ctx context.Context) Probe {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
-	return s.settle(s.look(ctx))
+	return s.settle(s.probe(ctx))
 }
 
-func (s *openai) look(ctx context.Context) Look {
+func (s *openai) probe(ctx context.Context) Probe {
 	a, err := s.get(ctx, "/v1/models")
 	if err != nil {
 		return lost(err)
@@ -66,7 +66,7 @@ func (s *openai) look(ctx context.Context) Look {
 		// It turns this node away, not its clients: a key may have changed. Canaries say the same.
 		return seen(pb.InstanceState_INSTANCE_STATE_READY, served.Models, "%s", a)
 	case a.scaling():
-		return s.scalingLook(a, s.cfg.Model)
+		return s.scalingProbe(a, s.cfg.Model)
 	case a.status == http.StatusServiceUnavailable:
 		return seen(pb.InstanceState_INSTANCE_STATE_LOADING, nil, "%s", a)
 	case err != nil:

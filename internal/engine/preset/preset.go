@@ -5,7 +5,7 @@
 // stop. One file has one preset: data and small functions, with the versions that it was
 // written against and the traps that people have met.
 //
-// What a server shows is judged elsewhere (package tracker): a Look is one answer, and
+// What a server shows is judged elsewhere (package tracker): a Probe is one answer, and
 // one slow answer proves nothing.
 package preset
 
@@ -26,9 +26,9 @@ var ErrUnsupported = errors.New("the model server does not support it")
 // same time. Each ends soon after its context does, reads a bounded answer, and follows no
 // redirect.
 type Server interface {
-	// Look asks for liveness, readiness and the models in memory. It has no error: what
-	// went wrong is in the Look.
-	Look(ctx context.Context) Look
+	// Probe asks for liveness, readiness and the models in memory. It has no error: what
+	// went wrong is in the Probe.
+	Probe(ctx context.Context) Probe
 	// Progress reads the counters that show whether the engine works. ErrUnsupported: it
 	// shows none.
 	Progress(ctx context.Context) (Progress, error)
@@ -77,8 +77,8 @@ func Nudge(ctx context.Context, s Server) error {
 	return s.Canary(ctx)
 }
 
-// Look is what one look at a server has shown.
-type Look struct {
+// Probe is what one probe of a server has shown.
+type Probe struct {
 	Reach Reach
 	// State is what the answer says, if Reach is Answered: LOADING, LIVE (it runs and has no
 	// model), WARM (it sleeps), READY, DRAINING or FAILED (it says so itself).
@@ -91,14 +91,14 @@ type Look struct {
 	// more.
 	NeedsKey bool
 	// Warning is what an operator should know about a READY server, such as an auxiliary endpoint
-	// that fails. It must not change from one Look to the next.
+	// that fails. It must not change from one Probe to the next.
 	Warning string
 
 	// hungUp is set if the server accepted the connection and closed it without a response.
 	hungUp bool
 }
 
-// Reach is how far a look came.
+// Reach is how far a probe came.
 type Reach int
 
 const (

@@ -37,7 +37,7 @@ var _ = register(&Preset{
 	Versions: "2",
 	Source:   "sources of ray-project/ray",
 	Port:     8000,
-	Look:     "GET /-/healthz: 503 while it drains; GET /-/routes lists the applications",
+	Probe:    "GET /-/healthz: 503 while it drains; GET /-/routes lists the applications",
 	Progress: "ray_serve_deployment_request_counter, " +
 		"ray_serve_replica_processing_queries and ray_serve_deployment_queued_queries of the given metrics URL",
 	Settings: []Setting{{"--metrics-export-port of 'ray start'", "hang detection: set the metrics URL to that port"}},
@@ -84,17 +84,17 @@ func (s *rayserve) Close() error {
 	return s.client.Close()
 }
 
-func (s *rayserve) Look(ctx context.Context) Look {
+func (s *rayserve) Probe(ctx context.Context) Probe {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
-	l := s.look(ctx)
+	l := s.probe(ctx)
 	if l.Reach != Silent {
 		s.serving.Store(l.State == pb.InstanceState_INSTANCE_STATE_READY)
 	}
 	return s.settle(l)
 }
 
-func (s *rayserve) look(ctx context.Context) Look {
+func (s *rayserve) probe(ctx context.Context) Probe {
 	a, err := s.get(ctx, "/-/healthz")
 	if err != nil {
 		return lost(err)

@@ -34,7 +34,7 @@ func TestRayServe_HeadWithoutReplicas(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := s.Look(t.Context()); got.State != want {
+		if got := s.Probe(t.Context()); got.State != want {
 			t.Errorf("%s: %+v, want %v", deployment, got, want)
 		}
 		s.Close()

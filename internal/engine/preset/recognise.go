@@ -108,17 +108,17 @@ func recognisePort(ctx context.Context, cfg Config) (name, evidence string, err 
 			return "", "", err
 		}
 		short, stop := half(ctx) // a server that is no such one may not answer
-		look := s.Look(short)
+		probe := s.Probe(short)
 		stop()
 		_ = s.Close() // no call runs any more
-		switch look.Reach {
+		switch probe.Reach {
 		case Answered:
-			return candidate, look.Reason, nil
+			return candidate, probe.Reason, nil
 		case Refused:
-			return "", "", fmt.Errorf("%w: %s", hastate.ErrPrecondition, look.Reason)
+			return "", "", fmt.Errorf("%w: %s", hastate.ErrPrecondition, probe.Reason)
 		case Silent:
-			if look.NeedsKey {
-				return "", "", fmt.Errorf("%w: %s", ErrKey, look.Reason)
+			if probe.NeedsKey {
+				return "", "", fmt.Errorf("%w: %s", ErrKey, probe.Reason)
 			}
 		}
 	}
@@ -127,8 +127,8 @@ func recognisePort(ctx context.Context, cfg Config) (name, evidence string, err 
 		return "", "", err
 	}
 	defer func() { _ = s.Close() }() // it holds nothing
-	if look := s.Look(ctx); look.Reach != Answered {
-		return "", "", errors.New(look.Reason)
+	if probe := s.Probe(ctx); probe.Reach != Answered {
+		return "", "", errors.New(probe.Reason)
 	}
 	return "tcp", "the server accepts connections; if it speaks HTTP, specify its URL with http://", nil
 }

@@ -13,12 +13,12 @@ import (
 // trouble. A primary that is LOADING was restarted, and loses its lease at once; one that says that
 // it has failed is asked again first.
 type record struct {
-	// served is the newest look that found it READY, nil if none has.
-	served atomic.Pointer[Look]
+	// served is the newest probe that found it READY, nil if none has.
+	served atomic.Pointer[Probe]
 }
 
-// settle notes a look, and returns what it means after those before it.
-func (r *record) settle(l Look) Look {
+// settle notes a probe, and returns what it means after those before it.
+func (r *record) settle(l Probe) Probe {
 	switch {
 	case l.Reach == Refused:
 		r.served.Store(nil)
@@ -33,7 +33,7 @@ func (r *record) settle(l Look) Look {
 	return l
 }
 
-// models returns those of the newest look that found the server READY.
+// models returns those of the newest probe that found the server READY.
 func (r *record) models() []*pb.ModelRef {
 	if l := r.served.Load(); l != nil {
 		return l.Models
@@ -41,9 +41,9 @@ func (r *record) models() []*pb.ModelRef {
 	return nil
 }
 
-// scalingLook is the Look at a server that is changing its number of workers. It always has a
+// scalingProbe is the Probe of a server that is changing its number of workers. It always has a
 // model, because a primary that is LOADING without one counts as restarted.
-func (r *record) scalingLook(a *answer, configured string) Look {
+func (r *record) scalingProbe(a *answer, configured string) Probe {
 	models := r.models()
 	if len(models) == 0 {
 		models = []*pb.ModelRef{{Name: configured}}
@@ -51,9 +51,9 @@ func (r *record) scalingLook(a *answer, configured string) Look {
 	return seen(pb.InstanceState_INSTANCE_STATE_LOADING, models, "%s", a)
 }
 
-// withoutModelList is the Look at a healthy server whose model list is unavailable. a is the
+// withoutModelList is the Probe of a healthy server whose model list is unavailable. a is the
 // response to that request, or nil if there was none.
-func (r *record) withoutModelList(a *answer) Look {
+func (r *record) withoutModelList(a *answer) Probe {
 	l := seen(pb.InstanceState_INSTANCE_STATE_READY, r.models(), "the server is healthy, but does not list its models")
 	l.Warning = "cannot list its models: no response"
 	if a != nil {

@@ -10,7 +10,7 @@ import (
 
 // One answer stands for "not yet" and for trouble: what the server has shown before tells them
 // apart.
-func TestLookAfterReady(t *testing.T) {
+func TestProbeAfterReady(t *testing.T) {
 	oip := map[string]reply{"GET /v2/health/live": ok(""), "GET /v2/health/ready": ok("")}
 	for _, c := range []struct {
 		name, preset string
@@ -51,25 +51,25 @@ func TestLookAfterReady(t *testing.T) {
 		t.Run(c.preset+"/"+c.name, func(t *testing.T) {
 			f := &fake{}
 			s := open(t, c.preset, Config{Target: serve(t, f)})
-			look := func(when string, answers map[string]reply, want pb.InstanceState) Look {
+			probe := func(when string, answers map[string]reply, want pb.InstanceState) Probe {
 				t.Helper()
 				f.mu.Lock()
 				f.answers = answers
 				f.mu.Unlock()
-				l := s.Look(soon(t))
+				l := s.Probe(soon(t))
 				if l.State != want || (l.Reach == Answered) != (want != 0) {
 					t.Errorf("%s: got %+v, want %v", when, l, want)
 				}
 				return l
 			}
 			ill := kept(c.well, c.ill)
-			look("at first", ill, c.first)
-			look("well", c.well, ready)
-			if l := look("after that", ill, c.then); modelText(l.Models) != c.models {
+			probe("at first", ill, c.first)
+			probe("well", c.well, ready)
+			if l := probe("after that", ill, c.then); modelText(l.Models) != c.models {
 				t.Errorf("its models are %q, want %q", modelText(l.Models), c.models)
 			}
-			s.(interface{ settle(l Look) Look }).settle(Look{Reach: Refused})
-			look("of a new process", ill, c.first)
+			s.(interface{ settle(l Probe) Probe }).settle(Probe{Reach: Refused})
+			probe("of a new process", ill, c.first)
 		})
 	}
 }

@@ -30,7 +30,7 @@ import (
 //   - /health and /health_generate run one token and take a second at least; in a long prefill they
 //     get no answer for 20 s and then a 503. They are asked only if the server has no /ready, or
 //     one that says no, and no answer is no failure. Such requests can pile up in the scheduler, so
-//     a look sends one per healthEvery at most.
+//     a probe sends one per healthEvery at most.
 //   - The scheduler counts tokens before the detokenizer has them. If that hangs, steps go on and
 //     nothing completes.
 //   - /ready is 503 while it starts or stops, and also after somebody, such as a load balancer, has
@@ -57,7 +57,7 @@ var _ = register(&Preset{
 	Versions: "0.5 to 1.0",
 	Source:   "sources of sgl-project/sglang",
 	Port:     30000,
-	Look:     "GET /ready, or /health every 30 s in releases without it; GET /model_info",
+	Probe:    "GET /ready, or /health every 30 s in releases without it; GET /model_info",
 	Progress: "sglang:realtime_tokens_total, sglang:num_requests_total and sglang:num_aborted_requests_total of GET " +
 		"/metrics; running and waiting requests of GET /v1/loads",
 	Canary: "GET /health_generate; before a promotion one token from POST /generate, if the model generates",
@@ -99,7 +99,7 @@ var _ = register(&Preset{
 // (SGLANG_HEALTH_CHECK_TIMEOUT, 20 s): a 503 by then says that it starts or stops.
 const healthPatience = 5 * time.Second
 
-// healthEvery is how often a look may cause a generation with /health.
+// healthEvery is how often a probe may cause a generation with /health.
 const healthEvery = 30 * time.Second
 
 type sglang struct {
@@ -120,10 +120,10 @@ type sglang struct {
 	known atomic.Pointer[Progress]
 }
 
-func (s *sglang) Look(ctx context.Context) Look {
+func (s *sglang) Probe(ctx context.Context) Probe {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
-	l := s.look(ctx)
+	l := s.probe(ctx)
 	if l.State == pb.InstanceState_INSTANCE_STATE_READY || l.Reach == Refused {
 		s.settle(l) // only to remember the models
 		s.started.Store(l.Reach != Refused)
@@ -179,7 +179,7 @@ func (s *sglang) readiness(ctx context.Context) (*answer, error) {
 	return health, err
 }
 
-func (s *sglang) look(ctx context.Context) Look {
+func (s *sglang) probe(ctx context.Context) Probe {
 	ready, err := s.readiness(ctx)
 	if err != nil && !errors.Is(err, context.DeadlineExceeded) {
 		s.started.Store(false) // behind a port forwarder, a restart shows only as broken connections

@@ -51,7 +51,7 @@ func TestSilenceOfVLLM(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := f.orders(); !slices.Equal(got, []string{"POST /pause?mode=abort", "POST /resume"}) || paused < 3 {
-		t.Errorf("got %v with %d pauses, want two looks without work before the server goes on", got, paused)
+		t.Errorf("got %v with %d pauses, want two probes without work before the server goes on", got, paused)
 	}
 }
 
@@ -155,11 +155,11 @@ func TestSleepAndWake(t *testing.T) {
 		}
 	}
 	s := open(t, "vllm", Config{Target: serve(t, f)})
-	if err := s.Sleep(soon(t)); err != nil || s.Look(soon(t)).State != warm {
-		t.Errorf("sleep: %v, %+v", err, s.Look(soon(t)))
+	if err := s.Sleep(soon(t)); err != nil || s.Probe(soon(t)).State != warm {
+		t.Errorf("sleep: %v, %+v", err, s.Probe(soon(t)))
 	}
-	if err := s.Wake(soon(t)); err != nil || s.Look(soon(t)).State != ready {
-		t.Errorf("wake: %v, %+v", err, s.Look(soon(t)))
+	if err := s.Wake(soon(t)); err != nil || s.Probe(soon(t)).State != ready {
+		t.Errorf("wake: %v, %+v", err, s.Probe(soon(t)))
 	}
 	f.mu.Lock()
 	f.on = nil // a server without --enable-sleep-mode says yes and does nothing
@@ -191,14 +191,14 @@ func TestSleepOfSGLang(t *testing.T) {
 	f.mu.Lock()
 	f.answers["GET /server_info"] = ok(`{"enable_memory_saver":true,"enable_weights_cpu_backup":true}`)
 	f.mu.Unlock()
-	if err := s.Sleep(soon(t)); err != nil || s.Look(soon(t)).State != warm {
-		t.Errorf("sleep: %v, %+v", err, s.Look(soon(t)))
+	if err := s.Sleep(soon(t)); err != nil || s.Probe(soon(t)).State != warm {
+		t.Errorf("sleep: %v, %+v", err, s.Probe(soon(t)))
 	}
 	f.mu.Lock()
 	ready200 := f.answers["GET /ready"]
 	f.answers["GET /ready"], f.answers["GET /health"] = reply{status: 503}, reply{status: 503}
 	f.mu.Unlock()
-	if l := s.Look(soon(t)); l.State != warm {
+	if l := s.Probe(soon(t)); l.State != warm {
 		t.Errorf("a sleeping server was asked for its health, which generates a token: %+v", l)
 	}
 	f.mu.Lock()
@@ -208,7 +208,7 @@ func TestSleepOfSGLang(t *testing.T) {
 	if got := f.orders(); !slices.Equal(got, []string{"POST /abort_request", "POST /release_memory_occupation"}) {
 		t.Errorf("got %v", got)
 	}
-	if err := s.Wake(soon(t)); err != nil || s.Look(soon(t)).State != ready {
-		t.Errorf("wake: %v, %+v", err, s.Look(soon(t)))
+	if err := s.Wake(soon(t)); err != nil || s.Probe(soon(t)).State != ready {
+		t.Errorf("wake: %v, %+v", err, s.Probe(soon(t)))
 	}
 }

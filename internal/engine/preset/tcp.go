@@ -19,7 +19,7 @@ import (
 var _ = register(&Preset{
 	Name: "tcp", About: "any server with a port",
 	Versions: "any", Source: "TCP",
-	Look:  "a connection to host:port that is accepted",
+	Probe: "a connection to host:port that is accepted",
 	Traps: []string{"The kernel accepts connections for a process that hangs, and even for one that is stopped."},
 	open: func(cfg Config) (Server, error) {
 		return &tcp{
@@ -45,7 +45,7 @@ type tcp struct {
 	timeout time.Duration
 }
 
-func (s *tcp) Look(ctx context.Context) Look {
+func (s *tcp) Probe(ctx context.Context) Probe {
 	ctx, cancel := bound(ctx, s.timeout)
 	defer cancel()
 	conn, err := dial(ctx, "tcp", s.addr)

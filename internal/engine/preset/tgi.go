@@ -32,7 +32,7 @@ var _ = register(&Preset{
 	Versions: "3",
 	Source:   "sources of huggingface/text-generation-inference",
 	Port:     3000,
-	Look:     "GET /health; GET /info",
+	Probe:    "GET /health; GET /info",
 	Progress: "tgi_batch_inference_success, tgi_batch_inference_count, tgi_batch_current_size, " +
 		"tgi_queue_size and tgi_request_count, _success and _failure of GET /metrics",
 	Canary:  "one token from POST /generate",
@@ -59,13 +59,13 @@ type tgi struct {
 	record
 }
 
-func (s *tgi) Look(ctx context.Context) Look {
+func (s *tgi) Probe(ctx context.Context) Probe {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
-	return s.settle(s.look(ctx))
+	return s.settle(s.probe(ctx))
 }
 
-func (s *tgi) look(ctx context.Context) Look {
+func (s *tgi) probe(ctx context.Context) Probe {
 	health, err := s.get(ctx, "/health")
 	switch {
 	case err != nil:

@@ -33,7 +33,7 @@ var _ = register(&Preset{
 	Versions: "0.12",
 	Source:   "sources of pytorch/serve",
 	Port:     8080,
-	Look:     "GET /ping: as many workers as there should be",
+	Probe:    "GET /ping: as many workers as there should be",
 	Settings: []Setting{
 		{
 			"--disable-token-auth",
@@ -63,13 +63,13 @@ type torchserve struct {
 	record
 }
 
-func (s *torchserve) Look(ctx context.Context) Look {
+func (s *torchserve) Probe(ctx context.Context) Probe {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
-	return s.settle(s.look(ctx))
+	return s.settle(s.probe(ctx))
 }
 
-func (s *torchserve) look(ctx context.Context) Look {
+func (s *torchserve) probe(ctx context.Context) Probe {
 	a, err := s.get(ctx, "/ping")
 	if err != nil {
 		return lost(err)

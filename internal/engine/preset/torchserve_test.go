@@ -19,7 +19,7 @@ func TestTorchServe_NamesTheTokenSetting(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	if got := s.Look(t.Context()); !strings.Contains(got.Reason, "--disable-token-auth") {
+	if got := s.Probe(t.Context()); !strings.Contains(got.Reason, "--disable-token-auth") {
 		t.Errorf("%+v", got)
 	}
 }

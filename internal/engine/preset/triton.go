@@ -41,7 +41,7 @@ var _ = register(&Preset{
 	Versions: "25 and 26",
 	Source:   "sources of triton-inference-server",
 	Port:     8000,
-	Look: "GET /v2/health/live: 503 or a closed connection while it stops; GET /v2/health/ready; " +
+	Probe: "GET /v2/health/live: 503 or a closed connection while it stops; GET /v2/health/ready; " +
 		"POST /v2/repository/index, every 30 s or when readiness changes",
 	Progress: "nv_inference_exec_count, " +
 		"nv_inference_request_success and nv_inference_pending_request_count of port 8002",
@@ -79,9 +79,9 @@ type triton struct {
 	hangups   atomic.Int32
 }
 
-// Look takes two closed connections in a row for a shutdown.
-func (s *triton) Look(ctx context.Context) Look {
-	l := s.oip.Look(ctx)
+// Probe takes two closed connections in a row for a shutdown.
+func (s *triton) Probe(ctx context.Context) Probe {
+	l := s.oip.Probe(ctx)
 	switch {
 	case !l.hungUp:
 		s.hangups.Store(0)

@@ -55,8 +55,8 @@ func TestEndlessAnswers(t *testing.T) {
 		if _, err := s.Progress(t.Context()); !errors.Is(err, want) {
 			t.Errorf("%q: metrics without an end: got %v, want %v", chunk, err, want)
 		}
-		if look := s.Look(t.Context()); look.Reach != Silent || !strings.Contains(look.Reason, "larger than") {
-			t.Errorf("%q: health without an end: got %+v", chunk, look)
+		if probe := s.Probe(t.Context()); probe.Reach != Silent || !strings.Contains(probe.Reason, "larger than") {
+			t.Errorf("%q: health without an end: got %+v", chunk, probe)
 		}
 	}
 	runtime.ReadMemStats(&after)
@@ -85,10 +85,10 @@ func TestRedirectsAreNotFollowed(t *testing.T) {
 	}
 	url := serve(t, f)
 	for _, c := range []struct{ preset, target string }{{"vllm", url}, {"http", url + "/health"}} {
-		look := open(t, c.preset, Config{Target: c.target}).Look(soon(t))
+		probe := open(t, c.preset, Config{Target: c.target}).Probe(soon(t))
 		// For a plain server, any response counts.
-		if (look.Reach == Silent) != (c.preset == "vllm") || !strings.Contains(look.Reason, "not followed") {
-			t.Errorf("%s: got %+v", c.preset, look)
+		if (probe.Reach == Silent) != (c.preset == "vllm") || !strings.Contains(probe.Reason, "not followed") {
+			t.Errorf("%s: got %+v", c.preset, probe)
 		}
 	}
 	count := 0
@@ -125,8 +125,8 @@ func TestTLS(t *testing.T) {
 		{"no TLS", Config{Target: strings.Replace(plain, "http://", "https://", 1)}, "use http://"},
 		{"right", Config{Target: s.URL, CAFile: ca}, "GET /health: 200"},
 	} {
-		if look := open(t, "vllm", c.cfg).Look(soon(t)); !strings.Contains(look.Reason, c.text) {
-			t.Errorf("%s: got %+v, want %q", c.name, look, c.text)
+		if probe := open(t, "vllm", c.cfg).Probe(soon(t)); !strings.Contains(probe.Reason, c.text) {
+			t.Errorf("%s: got %+v, want %q", c.name, probe, c.text)
 		}
 	}
 	_, err = Open("vllm", Config{Target: s.URL, CAFile: filepath.Join(t.TempDir(), "none")})
@@ -156,14 +156,14 @@ func TestTLS_Renewed(t *testing.T) {
 	}
 	ca := keep(t, filepath.Join(t.TempDir(), "ca.pem"), inPEM(der))
 	server := open(t, "vllm", Config{Target: s.URL, CAFile: ca})
-	if look := server.Look(soon(t)); look.Reach != Silent {
-		t.Errorf("with the certificate before: %+v", look)
+	if probe := server.Probe(soon(t)); probe.Reach != Silent {
+		t.Errorf("with the certificate before: %+v", probe)
 	}
 	for _, content := range []string{inPEM(s.Certificate().Raw), ""} { // empty: it is being written
 		keep(t, ca, content)
 		_ = server.Close() // its connections
-		if look := server.Look(soon(t)); look.State != ready {
-			t.Errorf("with the new one in %q: %+v", content, look)
+		if probe := server.Probe(soon(t)); probe.State != ready {
+			t.Errorf("with the new one in %q: %+v", content, probe)
 		}
 	}
 }
@@ -183,8 +183,8 @@ func TestNoAnswer(t *testing.T) {
 			}
 			s := open(t, name, Config{Target: target, Timeout: 50 * time.Millisecond})
 			begin := time.Now()
-			if look := s.Look(t.Context()); look.Reach != Silent || look.Reason == "" {
-				t.Errorf("got %+v", look)
+			if probe := s.Probe(t.Context()); probe.Reach != Silent || probe.Reason == "" {
+				t.Errorf("got %+v", probe)
 			}
 			_, err := s.Progress(t.Context())
 			for i, err := range []error{err, s.Canary(t.Context()), s.Sleep(t.Context()), s.Silence(t.Context())} {
@@ -199,7 +199,7 @@ func TestNoAnswer(t *testing.T) {
 	}
 }
 
-// Looks several times a second must not cost a connection each.
+// Probes several times a second must not cost a connection each.
 func TestConnectionsAreUsedAgain(t *testing.T) {
 	var conns atomic.Int32
 	s := httptest.NewUnstartedServer(&fake{
@@ -215,15 +215,15 @@ func TestConnectionsAreUsedAgain(t *testing.T) {
 	t.Cleanup(s.Close)
 	server := open(t, "vllm", Config{Target: s.URL})
 	for range 20 {
-		if look := server.Look(soon(t)); look.State != ready {
-			t.Fatalf("got %+v", look)
+		if probe := server.Probe(soon(t)); probe.State != ready {
+			t.Fatalf("got %+v", probe)
 		}
 		if _, err := server.Progress(soon(t)); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if n := conns.Load(); n != 1 {
-		t.Errorf("%d connections for 20 looks", n)
+		t.Errorf("%d connections for 20 probes", n)
 	}
 }
 
@@ -257,7 +257,7 @@ func TestPresetsTellTheTruth(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if p.About == "" || p.Versions == "" || p.Source == "" || p.Look == "" || len(p.Traps) == 0 {
+		if p.About == "" || p.Versions == "" || p.Source == "" || p.Probe == "" || len(p.Traps) == 0 {
 			t.Errorf("%s does not say all: %+v", name, p)
 		}
 		target := url

@@ -23,7 +23,7 @@ import (
 //
 // Its traps:
 //   - /health is 200 unless the engine has died: while it hangs, and while it sleeps. A
-//     request to a sleeping engine has crashed it. So a look asks /is_sleeping, too, which only
+//     request to a sleeping engine has crashed it. So a probe asks /is_sleeping, too, which only
 //     the development mode has.
 //   - /is_sleeping and /is_paused are answered by the engine between two steps. If the answer does
 //     not come, the engine works or hangs: the counters tell which.
@@ -54,7 +54,7 @@ var _ = register(&Preset{
 	Versions: "after 0.18 (V1 engine)",
 	Source:   "sources of vllm-project/vllm",
 	Port:     8000,
-	Look:     "GET /health; GET /is_sleeping and /is_paused: warm; GET /v1/models",
+	Probe:    "GET /health; GET /is_sleeping and /is_paused: warm; GET /v1/models",
 	Progress: "vllm:iteration_tokens_total_count (or the token counters), vllm:num_requests_running, " +
 		"vllm:num_requests_waiting, vllm:kv_cache_usage_perc, " +
 		"vllm:prefix_cache_queries_total and vllm:request_success_total of GET /metrics",
@@ -114,13 +114,13 @@ const (
 	devModeTTL   = 10 * time.Minute
 )
 
-func (s *vllm) Look(ctx context.Context) Look {
+func (s *vllm) Probe(ctx context.Context) Probe {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
-	return s.settle(s.look(ctx))
+	return s.settle(s.probe(ctx))
 }
 
-func (s *vllm) look(ctx context.Context) Look {
+func (s *vllm) probe(ctx context.Context) Probe {
 	health, err := s.get(ctx, "/health")
 	if err != nil || !health.ok() { // another process may follow
 		s.noDevModeAt.Store(nil)
@@ -130,7 +130,7 @@ func (s *vllm) look(ctx context.Context) Look {
 	case err != nil:
 		return lost(err)
 	case health.scaling():
-		return s.scalingLook(health, s.cfg.Model)
+		return s.scalingProbe(health, s.cfg.Model)
 	case health.status == http.StatusServiceUnavailable:
 		return seen(pb.InstanceState_INSTANCE_STATE_FAILED, nil, "%s: the engine has died", health)
 	case health.status != http.StatusOK:
@@ -138,7 +138,7 @@ func (s *vllm) look(ctx context.Context) Look {
 	}
 	cards, err := s.recentCards(ctx)
 	if _, ok := errors.AsType[*wrongPresetError](err); ok {
-		return Look{Reach: Silent, Reason: err.Error()}
+		return Probe{Reach: Silent, Reason: err.Error()}
 	}
 	models := refs(cards) // without them it is no less healthy
 	for _, flag := range []string{"is_sleeping", "is_paused"} {

@@ -14,9 +14,9 @@ import (
 const (
 	// pollEvery is how often a server is asked whether it has done what it was told.
 	pollEvery = 50 * time.Millisecond
-	// quietLooks is how many looks in a row must find no work: a request that was just being
+	// quietProbes is how many probes in a row must find no work: a request that was just being
 	// read is on no counter yet.
-	quietLooks = 2
+	quietProbes = 2
 	// stepPatience is for an engine's own word on its work, which comes between two steps: the
 	// counters are known without it, and a hang is found out later if each reading waits for it.
 	stepPatience = 200 * time.Millisecond
@@ -50,7 +50,7 @@ func silence(ctx context.Context, end func(context.Context) error, work func(con
 		if p.Running+p.Queued > 0 {
 			quiet = 0
 		}
-		return quiet == quietLooks, nil
+		return quiet == quietProbes, nil
 	})
 }
 

@@ -472,7 +472,7 @@ func TestNudge(t *testing.T) {
 	}
 }
 
-// An engine that has fallen asleep since the last look would not survive a canary.
+// An engine that has fallen asleep since the last probe would not survive a canary.
 func TestCanaryOfSleepingEngine(t *testing.T) {
 	f := &fake{
 		answers: kept(vllmFake, map[string]reply{
@@ -560,15 +560,15 @@ func TestLoadWaits(t *testing.T) {
 			"POST /models/unload": ok(`{"success":true}`),
 		},
 	}
-	status, looks := "unloaded", 0
+	status, probes := "unloaded", 0
 	f.on = func(request string) {
 		switch {
 		case strings.HasPrefix(request, "POST"):
-			status, looks = map[string]string{"unloaded": "loading", "loaded": "unloading"}[status], 0
-		case looks == 2:
+			status, probes = map[string]string{"unloaded": "loading", "loaded": "unloading"}[status], 0
+		case probes == 2:
 			status = map[string]string{"loading": "loaded", "unloading": "unloaded"}[status]
 		}
-		looks++
+		probes++
 		f.answers["GET /models"] = ok(fmt.Sprintf(`{"data":[{"id":"a","status":{"value":%q}}]}`, status))
 	}
 	s := open(t, "llamacpp", Config{Target: serve(t, f)})
@@ -593,13 +593,13 @@ func TestOllama_LoadedBeside(t *testing.T) {
 		"POST /api/generate": ok(`{"done":true}`),
 	}}
 	s := open(t, "ollama", Config{Target: serve(t, f), Model: "m:1"})
-	if l := s.Look(soon(t)); l.Models[0].GetVersion() != "1" {
+	if l := s.Probe(soon(t)); l.Models[0].GetVersion() != "1" {
 		t.Errorf("%v", l)
 	}
 	if err := s.Load(soon(t), &pb.ModelRef{Name: "m", Version: "2", Digest: "sha256:bb"}); err != nil {
 		t.Fatal(err)
 	}
-	if l := s.Look(soon(t)); l.Models[0].GetVersion() != "2" || len(l.Models) != 2 {
+	if l := s.Probe(soon(t)); l.Models[0].GetVersion() != "2" || len(l.Models) != 2 {
 		t.Errorf("%v", l)
 	}
 	if err := s.Canary(soon(t)); err != nil || !strings.Contains(f.bodies["POST /api/generate"], `"m:2"`) {

@@ -71,8 +71,8 @@ type Numbers struct {
 	Silent time.Duration
 	// Canaries is the number of consecutive canaries that have failed.
 	Canaries int
-	// Looks is the number of consecutive health probes that went unanswered.
-	Looks int
+	// Probes is the number of consecutive health probes that went unanswered.
+	Probes int
 }
 
 // Decision returns what follows from all facts so far.
@@ -128,16 +128,16 @@ func (t *Tracker) whyDown() (cause, reason string) {
 		return CauseSilent, "no response yet"
 	case t.isDown():
 		const format = "no response to %d consecutive health checks: %s"
-		return CauseSilent, fmt.Sprintf(format, t.cfg.Looks, probes.unansweredReason)
+		return CauseSilent, fmt.Sprintf(format, t.cfg.Probes, probes.unansweredReason)
 	}
 	return "", ""
 }
 
 // whyRestart returns why the server is FAILED. cause is "" if it is not.
 func (t *Tracker) whyRestart() (code condition.Code, cause, reason string) {
-	if t.probes.failureReports >= t.cfg.Looks && t.probes.reportedAt > t.progressAt {
+	if t.probes.failureReports >= t.cfg.Probes && t.probes.reportedAt > t.progressAt {
 		const format = "the model server reported failure in %d consecutive health checks: %s"
-		return condition.Errors, CauseSaid, fmt.Sprintf(format, t.cfg.Looks, t.probes.reportedFailure)
+		return condition.Errors, CauseSaid, fmt.Sprintf(format, t.cfg.Probes, t.probes.reportedFailure)
 	}
 	if !t.serves() {
 		return condition.None, "", ""
@@ -255,7 +255,7 @@ func (t *Tracker) numbers() Numbers {
 		Queued:   latest.Queued,
 		Hidden:   latest.Hidden,
 		Canaries: t.canary.missed,
-		Looks:    t.probes.unanswered,
+		Probes:   t.probes.unanswered,
 	}
 	if t.fault.code == condition.Errors {
 		numbers.Canaries += t.fault.count

@@ -15,9 +15,9 @@ import (
 type Limits struct {
 	// Interval is the time between two health probes, and between two readings of the counters.
 	Interval time.Duration
-	// Looks is how many consecutive probes must go unanswered before the server is DOWN, or report
+	// Probes is how many consecutive probes must go unanswered before the server is DOWN, or report
 	// failure before it is FAILED.
-	Looks int
+	Probes int
 	// Decode is how long the engine may go without a step if all of its requests have made steps
 	// before. It applies only to servers that show when one request replaces another
 	// (preset.Progress.Turnover). For others, Prefill applies.
@@ -40,7 +40,7 @@ type Limits struct {
 // idle engine one token every 10 s.
 var Defaults = Limits{
 	Interval:    500 * time.Millisecond,
-	Looks:       3,
+	Probes:      3,
 	Decode:      WorkTime,
 	Prefill:     WorkTime,
 	Idle:        10 * time.Second,
@@ -57,7 +57,7 @@ const (
 	MinReadings = 4
 	// MaxStall bounds each timeout, and CanaryEvery.
 	MaxStall = 24 * time.Hour
-	// MaxCount bounds Looks and Canaries.
+	// MaxCount bounds Probes and Canaries.
 	MaxCount = 1000
 )
 
@@ -70,7 +70,7 @@ func (l Limits) WithDefaults() Limits {
 		l.Idle = BlindIdle
 	}
 	l.Interval = cmp.Or(l.Interval, Defaults.Interval)
-	l.Looks = cmp.Or(l.Looks, Defaults.Looks)
+	l.Probes = cmp.Or(l.Probes, Defaults.Probes)
 	l.Prefill = cmp.Or(l.Prefill, Defaults.Prefill)
 	l.Decode = cmp.Or(l.Decode, l.Prefill)
 	l.Idle = cmp.Or(l.Idle, Defaults.Idle)
@@ -89,7 +89,7 @@ func (l Limits) Validate() error {
 		l.checkDecodeWithinPrefill(),
 		l.checkCanaryEvery(),
 		checkCount("canaries", l.Canaries),
-		checkCount("fail-after", l.Looks),
+		checkCount("fail-after", l.Probes),
 	)
 	if err != nil {
 		return fmt.Errorf("%w: %w", hastate.ErrInvalid, err)

@@ -45,31 +45,31 @@ type probes struct {
 }
 
 // Probe records the result of a health probe.
-func (t *Tracker) Probe(now time.Time, look preset.Look) {
+func (t *Tracker) Probe(now time.Time, probe preset.Probe) {
 	t.Pass(now)
 
 	// A response that says DOWN, or gives no state, is treated like no response.
-	hasState := look.State != pb.InstanceState_INSTANCE_STATE_DOWN &&
-		look.State != pb.InstanceState_INSTANCE_STATE_UNSPECIFIED
+	hasState := probe.State != pb.InstanceState_INSTANCE_STATE_DOWN &&
+		probe.State != pb.InstanceState_INSTANCE_STATE_UNSPECIFIED
 
 	switch {
-	case look.Reach == preset.Refused:
+	case probe.Reach == preset.Refused:
 		t.NewProcess()
-		t.probes.refused = look.Reason
-		if look.Reason == "" {
+		t.probes.refused = probe.Reason
+		if probe.Reason == "" {
 			t.probes.refused = "its port refuses connections"
 		}
-	case look.NeedsKey && t.state != pb.InstanceState_INSTANCE_STATE_DOWN:
+	case probe.NeedsKey && t.state != pb.InstanceState_INSTANCE_STATE_DOWN:
 		// The server rejects this node's API key, which may have been rotated before the server's.
 		// Its clients may still be served, so it keeps its state.
 		t.noteAnsweredProbe()
-		t.stateReason = look.Reason
-	case look.Reach == preset.Silent || !hasState:
-		t.noteUnansweredProbe(look.Reason)
-	case look.State == pb.InstanceState_INSTANCE_STATE_FAILED:
-		t.noteReportedFailure(look.Reason)
+		t.stateReason = probe.Reason
+	case probe.Reach == preset.Silent || !hasState:
+		t.noteUnansweredProbe(probe.Reason)
+	case probe.State == pb.InstanceState_INSTANCE_STATE_FAILED:
+		t.noteReportedFailure(probe.Reason)
 	default:
-		t.noteReportedState(look)
+		t.noteReportedState(probe)
 	}
 	t.evaluate()
 }
@@ -125,14 +125,14 @@ func (t *Tracker) mayShedProbes() bool {
 }
 
 // noteReportedState records a probe in which the server reports any state but FAILED.
-func (t *Tracker) noteReportedState(look preset.Look) {
+func (t *Tracker) noteReportedState(probe preset.Probe) {
 	t.noteAnsweredProbe()
 	t.probes.failureReports = 0
 	t.probes.reportedFailure = ""
 
 	// If the server starts or stops serving, as when it has loaded a model or gone to sleep, an
 	// earlier stall is obsolete.
-	if servesRequests(look.State) != t.serves() {
+	if servesRequests(probe.State) != t.serves() {
 		t.stall = stall{}
 		t.engines = nil
 		t.noteProgress()
@@ -140,10 +140,10 @@ func (t *Tracker) noteReportedState(look preset.Look) {
 		t.counters.errorIsOld = !t.counters.unsupported
 	}
 
-	t.state = look.State
-	t.stateReason = look.Reason
-	if look.State == pb.InstanceState_INSTANCE_STATE_READY {
-		t.stateReason = look.Warning
+	t.state = probe.State
+	t.stateReason = probe.Reason
+	if probe.State == pb.InstanceState_INSTANCE_STATE_READY {
+		t.stateReason = probe.Warning
 	}
 }
 
@@ -191,5 +191,5 @@ func (t *Tracker) canBeReplaced() bool { return t.cfg.Gated && t.work.HasReplace
 // isDown reports whether the server has missed too many probes, and no request explains that.
 func (t *Tracker) isDown() bool {
 	excused := t.probes.blocked && t.silence() < t.workLimit() && !t.cfg.OnlyProbed
-	return t.probes.silent >= t.cfg.Looks && !excused
+	return t.probes.silent >= t.cfg.Probes && !excused
 }

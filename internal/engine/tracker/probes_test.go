@@ -27,7 +27,7 @@ func TestProbes_Silence(t *testing.T) {
 	})
 	t.Run("while its counters can be read", func(t *testing.T) {
 		w := counting(t)
-		w.look = preset.Look{Reach: preset.Silent}
+		w.probe = preset.Probe{Reach: preset.Silent}
 		w.stays(ok, time.Hour, nil)
 		w.reading.Aside = true // they are another process's
 		w.becomes(isDown, 0, time.Minute, func() { w.result = errHangs })
@@ -74,8 +74,8 @@ func TestProbes_Silence(t *testing.T) {
 // The key's file may have changed before the server's.
 func TestProbes_AnotherKey(t *testing.T) {
 	w := counting(t)
-	locked := preset.Look{Reach: preset.Silent, NeedsKey: true, Reason: "401"}
-	w.look = locked
+	locked := preset.Probe{Reach: preset.Silent, NeedsKey: true, Reason: "401"}
+	w.probe = locked
 	w.stays(ok, time.Minute, nil)
 	w.wantCause(condition.None, "401")
 
@@ -84,22 +84,22 @@ func TestProbes_AnotherKey(t *testing.T) {
 }
 
 func TestProbes_ReportedFailure(t *testing.T) {
-	says := preset.Look{Reach: preset.Answered, State: failed, Reason: "503"}
+	says := preset.Probe{Reach: preset.Answered, State: failed, Reason: "503"}
 	t.Run("counts", func(t *testing.T) {
 		w := counting(t)
-		w.look = says
+		w.probe = says
 		w.result = errBroken
 		w.becomes(restarted, 3*interval, 4*interval, nil)
 		w.wantCause(condition.Errors, "503")
 	})
 	t.Run("unless the server makes progress", func(t *testing.T) {
 		w := counting(t)
-		w.look = says
+		w.probe = says
 		w.stays(ok, time.Hour, w.streams)
 	})
 	t.Run("or may be full", func(t *testing.T) {
 		w := opaque(t)
-		w.look = says
+		w.probe = says
 		w.seen.LongestAnswered = WorkTime
 		w.stays(ok, WorkTime-2*second, w.waits)
 		w.becomes(restarted, 0, 5*second, w.waits)
@@ -112,9 +112,9 @@ func TestProbes_ANewProcessHasNoStall(t *testing.T) {
 	w.becomes(restarted, 0, 2*WorkTime, w.waits)
 
 	w.leaves()
-	w.look = preset.Look{Reach: preset.Refused}
+	w.probe = preset.Probe{Reach: preset.Refused}
 	w.stays(isDown, second, nil)
-	w.look = preset.Look{Reach: preset.Answered, State: ready}
+	w.probe = preset.Probe{Reach: preset.Answered, State: ready}
 	w.stays(ok, time.Minute, nil)
 }
 
@@ -136,7 +136,7 @@ func TestProbes_ReasonsAreSteady(t *testing.T) {
 func TestProbes_AnErrorFromBeforeTheStartIsNotReported(t *testing.T) {
 	w := newWorld(t, Config{Limits: Defaults})
 	w.Counters(w.at, preset.Progress{}, errors.New("connection refused"))
-	w.Probe(w.at, w.look)
+	w.Probe(w.at, w.probe)
 	if reason := w.Decision().Reason; reason != "" {
 		t.Errorf("a server that has just started has the warning %q", reason)
 	}

@@ -17,7 +17,7 @@ import (
 )
 
 var quick = Limits{
-	Interval: 10 * time.Millisecond, Looks: 3, Decode: 100 * time.Millisecond, Prefill: 300 * time.Millisecond,
+	Interval: 10 * time.Millisecond, Probes: 3, Decode: 100 * time.Millisecond, Prefill: 300 * time.Millisecond,
 	Idle: 60 * time.Millisecond, Canaries: 3, CanaryEvery: 50 * time.Millisecond,
 }
 
@@ -74,7 +74,7 @@ func neverWhileItSteps(t *rapid.T, states []pb.InstanceState, patience map[strin
 				}
 			}
 			tracker.Pass(now)
-			tracker.Probe(now, preset.Look{Reach: reach, State: state, Reason: "r"})
+			tracker.Probe(now, preset.Probe{Reach: reach, State: state, Reason: "r"})
 			if reach != preset.Refused {
 				if p.Steps != tracker.Decision().Numbers.Steps && p.Running > 1 && p.Queued > 0 {
 					stepped = now
@@ -128,7 +128,7 @@ func TestLimits_Validate(t *testing.T) {
 		"raise stall-prefill":                  func(l *Limits) { l.Decode = time.Second },
 		"stall-idle 48h0m0s must be":           func(l *Limits) { l.Idle = 48 * time.Hour },
 		"canaries 0 must be":                   func(l *Limits) { l.Canaries = 0 },
-		"fail-after -1 must be":                func(l *Limits) { l.Looks = -1 },
+		"fail-after -1 must be":                func(l *Limits) { l.Probes = -1 },
 		"canary-interval 1ms must be":          func(l *Limits) { l.CanaryEvery = time.Millisecond },
 		"stall-prefill 1m0s must be between 4": func(l *Limits) { l.Interval, l.Prefill = 20*time.Second, time.Minute },
 	} {

@@ -22,7 +22,7 @@ import (
 // traceLine is what a trace says of a server from one line to the next. A line has the time and
 // what changes:
 //
-//	look=READY     what looks show: a state, silent or refused
+//	probe=READY     what probes show: a state, silent or refused
 //	steps=N        sets the counter; rate=N: its steps a second from now on
 //	finished=N     sets the count of requests that have ended
 //	running=N, queued=N
@@ -34,22 +34,22 @@ import (
 //	blind=yes      canaries are sent although the counters cannot be read; for the first line
 //	served=yes     its gate sees parts of answers; once: one of them
 //	busy=yes       its gate has a request there
-//	seen=no        nobody looks: the node is suspended
+//	seen=no        nobody probes: the node is suspended
 //	want=READY     the decision changes to this within a second, and stays until the next want
 //	cause=prefill  and has this cause
 type traceLine struct {
-	at                 time.Duration
-	look, canary, want string
-	steps, rate        float64
-	finished           uint64
-	running, queued    uint32
-	metrics, seen      bool
-	inStep, hidden     bool
-	reads              bool
-	blind, busy        bool
-	served             string
-	cause              string
-	setSteps           bool
+	at                  time.Duration
+	probe, canary, want string
+	steps, rate         float64
+	finished            uint64
+	running, queued     uint32
+	metrics, seen       bool
+	inStep, hidden      bool
+	reads               bool
+	blind, busy         bool
+	served              string
+	cause               string
+	setSteps            bool
 }
 
 func readTrace(t *testing.T, path string) []traceLine {
@@ -59,7 +59,7 @@ func readTrace(t *testing.T, path string) []traceLine {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	now := traceLine{look: "silent", canary: "ok", metrics: true, seen: true}
+	now := traceLine{probe: "silent", canary: "ok", metrics: true, seen: true}
 	var all []traceLine
 	sc := bufio.NewScanner(f)
 	for sc.Scan() {
@@ -80,8 +80,8 @@ func readTrace(t *testing.T, path string) []traceLine {
 			key, value, _ := strings.Cut(w, "=")
 			n, _ := strconv.ParseFloat(value, 64)
 			switch key {
-			case "look":
-				now.look = value
+			case "probe":
+				now.probe = value
 			case "steps":
 				now.steps, now.setSteps = n, true
 			case "rate":
@@ -123,16 +123,16 @@ func readTrace(t *testing.T, path string) []traceLine {
 	return all
 }
 
-func (e traceLine) answer() preset.Look {
-	switch e.look {
+func (e traceLine) answer() preset.Probe {
+	switch e.probe {
 	case "silent":
-		return preset.Look{Reach: preset.Silent, Reason: "no answer in 5s"}
+		return preset.Probe{Reach: preset.Silent, Reason: "no answer in 5s"}
 	case "refused":
-		return preset.Look{Reach: preset.Refused, Reason: "connection refused"}
+		return preset.Probe{Reach: preset.Refused, Reason: "connection refused"}
 	}
-	return preset.Look{
+	return preset.Probe{
 		Reach:  preset.Answered,
-		State:  pb.InstanceState(pb.InstanceState_value["INSTANCE_STATE_"+e.look]),
+		State:  pb.InstanceState(pb.InstanceState_value["INSTANCE_STATE_"+e.probe]),
 		Reason: "GET /health",
 	}
 }

@@ -36,7 +36,7 @@ type world struct {
 	t  *testing.T
 	at time.Time
 
-	look    preset.Look
+	probe   preset.Probe
 	reading preset.Progress
 	readErr error
 	seen    evidence.Work
@@ -52,7 +52,7 @@ func newWorld(t *testing.T, cfg Config) *world {
 	t.Helper()
 	cfg.Gated = true
 	w := &world{Tracker: New(cfg), t: t, at: time.Unix(1000, 0), answer: sampleAt(fastToken)}
-	w.look = preset.Look{Reach: preset.Answered, State: ready}
+	w.probe = preset.Probe{Reach: preset.Answered, State: ready}
 	w.hasOthers(true)
 	return w
 }
@@ -105,7 +105,7 @@ func (w *world) run(duration time.Duration, each func()) {
 		}
 		w.at = w.at.Add(interval)
 		w.Work(w.at, w.seen)
-		w.Probe(w.at, w.look)
+		w.Probe(w.at, w.probe)
 		w.Counters(w.at, w.reading, w.readErr)
 		w.endOwnRequests()
 		w.sendOwnRequests()
@@ -185,7 +185,7 @@ func (w *world) answers() {
 }
 
 func (w *world) fallsSilent() {
-	w.look = preset.Look{Reach: preset.Silent, Reason: "timeout"}
+	w.probe = preset.Probe{Reach: preset.Silent, Reason: "timeout"}
 	w.readErr = context.DeadlineExceeded
 	w.result = errHangs
 }

@@ -38,7 +38,7 @@ func judged(answers *badAnswers) evidence.Failing {
 	var work evidence.Work
 	answers.addTo(&work, time.Now())
 	judge := tracker.New(tracker.Config{Limits: tracker.Defaults})
-	judge.Probe(time.Now(), preset.Look{Reach: preset.Answered, State: pb.InstanceState_INSTANCE_STATE_READY})
+	judge.Probe(time.Now(), preset.Probe{Reach: preset.Answered, State: pb.InstanceState_INSTANCE_STATE_READY})
 	judge.Work(time.Now(), work)
 	return judge.Decision().Suspicion.Failing
 }

@@ -85,7 +85,7 @@ var (
 	rayFake   = map[string]reply{"GET /-/healthz": ok("success"), "GET /-/routes": ok(`{"/":"llm_app"}`)}
 )
 
-func TestLook(t *testing.T) {
+func TestProbe(t *testing.T) {
 	for _, c := range []struct {
 		name, preset, model string
 		answers             map[string]reply
@@ -545,14 +545,14 @@ func TestLook(t *testing.T) {
 	} {
 		t.Run(c.preset+"/"+c.name, func(t *testing.T) {
 			url := serve(t, &fake{answers: c.answers, missing: c.missing})
-			look := open(t, c.preset, Config{Target: url + "/", Model: c.model}).Look(soon(t))
-			if look.Reach != c.reach ||
-				look.State != c.state ||
-				modelText(look.Models) != c.models ||
-				!strings.Contains(look.Reason, c.reason) ||
-				look.Reason == "" {
+			probe := open(t, c.preset, Config{Target: url + "/", Model: c.model}).Probe(soon(t))
+			if probe.Reach != c.reach ||
+				probe.State != c.state ||
+				modelText(probe.Models) != c.models ||
+				!strings.Contains(probe.Reason, c.reason) ||
+				probe.Reason == "" {
 				t.Errorf("got reach %v, %v, models %q, reason %q\nwant %v, %v, %q, with %q",
-					look.Reach, look.State, modelText(look.Models), look.Reason, c.reach, c.state, c.models, c.reason)
+					probe.Reach, probe.State, modelText(probe.Models), probe.Reason, c.reach, c.state, c.models, c.reason)
 			}
 		})
 	}
@@ -560,7 +560,7 @@ func TestLook(t *testing.T) {
 
 // An engine that hangs is seen by its counters: what asks the engine itself must not make
 // the server silent, or a long prefill would.
-func TestLookAtBusyEngine(t *testing.T) {
+func TestProbeOfBusyEngine(t *testing.T) {
 	for name, answers := range map[string]map[string]reply{
 		"vllm":   kept(vllmDevFake, map[string]reply{"GET /is_sleeping": hangs}),
 		"sglang": {"GET /health": hangs, "GET /get_model_info": ok(sglangInfo)},
@@ -571,12 +571,12 @@ func TestLookAtBusyEngine(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				ctx := briefly(t)
 				name, _, _ := strings.Cut(name, " ")
-				look := offline(t, name, &fake{answers: answers}).Look(ctx)
+				probe := offline(t, name, &fake{answers: answers}).Probe(ctx)
 				if ctx.Err() != nil ||
-					look.Reach != Answered ||
-					look.State != ready ||
-					!strings.Contains(look.Reason, "busy or hung") {
-					t.Errorf("got %+v", look)
+					probe.Reach != Answered ||
+					probe.State != ready ||
+					!strings.Contains(probe.Reason, "busy or hung") {
+					t.Errorf("got %+v", probe)
 				}
 			})
 		})
@@ -584,23 +584,23 @@ func TestLookAtBusyEngine(t *testing.T) {
 }
 
 // SGLang finds itself ill when its health check gets no token for 20 s, as in a long prefill.
-// Whoever looks so patiently must not take that for a start.
-func TestLookPatiently(t *testing.T) {
+// Whoever probes so patiently must not take that for a start.
+func TestProbePatiently(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		look := offline(t, "sglang", &fake{answers: map[string]reply{
+		probe := offline(t, "sglang", &fake{answers: map[string]reply{
 			"GET /ready":      not(503),
 			"GET /health":     {status: 503, after: 20 * time.Second},
 			"GET /model_info": ok(sglangInfo),
-		}}).Look(ctx)
-		if look.State != ready {
-			t.Errorf("got %+v", look)
+		}}).Probe(ctx)
+		if probe.State != ready {
+			t.Errorf("got %+v", probe)
 		}
 	})
 }
 
-func TestLookAtNothing(t *testing.T) {
+func TestProbeOfNothing(t *testing.T) {
 	for _, name := range Names() {
 		if name == "exec" {
 			continue
@@ -610,9 +610,9 @@ func TestLookAtNothing(t *testing.T) {
 			if name != "tcp" && name != "grpc-health" {
 				target = "http://" + target
 			}
-			look := open(t, name, Config{Target: target}).Look(soon(t))
-			if look.Reach != Refused || !strings.Contains(look.Reason, "connection refused: check") {
-				t.Errorf("got %+v", look)
+			probe := open(t, name, Config{Target: target}).Probe(soon(t))
+			if probe.Reach != Refused || !strings.Contains(probe.Reason, "connection refused: check") {
+				t.Errorf("got %+v", probe)
 			}
 		})
 	}

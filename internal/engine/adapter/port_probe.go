@@ -27,10 +27,10 @@ const (
 // maxAddresses bounds the addresses of a host name that are tried.
 const maxAddresses = 8
 
-// look connects to addr and closes the connection again. All addresses of a
+// probe connects to addr and closes the connection again. All addresses of a
 // host name must refuse for the answer to be refused: "localhost" may be
 // refused on ::1 and merely slow on 127.0.0.1.
-func look(ctx context.Context, addr string, timeout time.Duration) (reach, error) {
+func probe(ctx context.Context, addr string, timeout time.Duration) (reach, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	host, port, err := net.SplitHostPort(addr)
