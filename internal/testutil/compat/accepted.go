@@ -81,8 +81,9 @@ func checkArguments(cmd *cobra.Command) error {
 }
 
 // ReplayAccepted runs the recorded command lines of a program that need no cluster, and fails if
-// one is refused, unless it works after a step of the upgrade notes. Each line gets a new
-// directory with the files of its archive, and && separates commands in it.
+// one is refused. Only a variant, which may be older than the last release, may need a step of the
+// upgrade notes. Each line gets a new directory with the files of its archive, and && separates
+// commands in it.
 // 'hanode run' becomes 'hanode config check'.
 func ReplayAccepted(t *testing.T, program string, run runFunc) {
 	t.Helper()
@@ -99,7 +100,7 @@ func ReplayAccepted(t *testing.T, program string, run runFunc) {
 		for _, line := range linesOf(t, archive, program) {
 			t.Run(name, func(t *testing.T) {
 				enterNewDirectory(t, archive)
-				replay(t, line, run)
+				replay(t, line, run, name == "variants.txtar")
 			})
 		}
 	}
@@ -125,7 +126,7 @@ func enterNewDirectory(t *testing.T, archive *txtar.Archive) {
 	}
 }
 
-func replay(t *testing.T, line string, run runFunc) {
+func replay(t *testing.T, line string, run runFunc, mayNeedSteps bool) {
 	t.Helper()
 	for command := range strings.SplitSeq(strings.Replace(line, "hanode run ", "hanode config check ", 1), " && ") {
 		words := splitWords(command)
@@ -134,7 +135,14 @@ func replay(t *testing.T, line string, run runFunc) {
 			t.Setenv(name, value)
 			words = words[1:]
 		}
-		if code, stderr := runWithUpgradeSteps(t, run, words[1:]); code != 0 {
+		var code int
+		var stderr string
+		if mayNeedSteps {
+			code, stderr = runWithUpgradeSteps(t, run, words[1:])
+		} else {
+			code, _, stderr = run(words[1:]...)
+		}
+		if code != 0 {
 			t.Fatalf("the last release accepted this: %s\nexit code %d: %s", line, code, stderr)
 		}
 	}

@@ -55,6 +55,7 @@ MODEL = "models:\n  chat:\n    preset: vllm\n    command: vllm serve /srv/chat\n
 NODE = "--node-id n1 --data-dir data --bootstrap-expect 1"
 
 SECRET = "secret-0123456789abcdef\n"
+BACKUP_KEY = pathlib.Path(__file__).with_name("backup.key").read_text()
 
 # The variables and functions that the manual's Go fragments take for granted.
 FRAGMENT = """package fragment
@@ -130,6 +131,9 @@ def add_fleet(name: str, text: str) -> None:
 
 
 def add_node(name: str, text: str) -> None:
+    text = text.replace("AGE_PUBLIC_KEY", re.findall(r"age1\w+", BACKUP_KEY)[0])
+    if "backup-identity" in text:
+        files["backup-identity"] = BACKUP_KEY
     files[f"{name}.yaml"] = localize(text)
     if "node_id: n1" in text:
         # The manual's commands name this file. One of them starts a replica, which cannot bootstrap.
