@@ -50,7 +50,7 @@ of the rest. A secret that you lack keeps its installed value. It refuses a flee
 a secret that is older than the fleet's.
 
 With --dry-run, the exit code is 0 if nothing differs, and 6 if something does.`,
-		Example: `  hactl apply --dir prod --package hastate_0.8.0_linux_amd64.deb
+		Example: `  hactl apply --dir prod --package hastate_0.9.0_linux_amd64.deb
   hactl apply --dir prod --dry-run -o json`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.apply(cmd.Context(), o)
