@@ -22,7 +22,7 @@ import (
 
 func readFixture(t *testing.T, name string) []byte {
 	t.Helper()
-	data, err := os.ReadFile(filepath.Join("../../testutil/compat/testdata/v0.7.0", name))
+	data, err := os.ReadFile(filepath.Join("../../testutil/compat/testdata/v0.8.0", name))
 	if err != nil {
 		t.Fatal(err)
 	}

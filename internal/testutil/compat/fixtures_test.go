@@ -31,7 +31,7 @@ func TestMain(m *testing.M) {
 }
 
 // releases are the directories in testdata with the data of a release.
-var releases = []string{"v0.1.0", "v0.2.0", "v0.3.0", "v0.4.0", "v0.5.0", "v0.6.0", "v0.7.0"}
+var releases = []string{"v0.1.0", "v0.2.0", "v0.3.0", "v0.4.0", "v0.5.0", "v0.6.0", "v0.7.0", "v0.8.0"}
 
 // releasesSince returns the releases from first on.
 func releasesSince(first string) []string { return releases[slices.Index(releases, first):] }

@@ -59,8 +59,16 @@ func TestFixture_FleetDirectory(t *testing.T) {
 
 func testFleetDirectory(t *testing.T, release string) {
 	t.Helper()
+	// Before 0.8.0, the server of the model default ran in the host's own node.
+	defaultMoves := !slices.Contains(releasesSince("v0.8.0"), release)
+	defaultFile := "10.0.0.1/default-1/hanode.yaml"
+	defaultTarget := `"target":"http://127.0.0.1:7302"`
+	if defaultMoves {
+		defaultFile = "10.0.0.1/hanode.yaml"
+		defaultTarget = `"target":"http://127.0.0.1:8080"`
+	}
 	for name, want := range map[string]struct{ file, node, added string }{
-		"init": {"10.0.0.1/hanode.yaml", `"target":"http://127.0.0.1:8080"`, "10.0.0.4/default-1/hanode.yaml"},
+		"init": {defaultFile, defaultTarget, "10.0.0.4/default-1/hanode.yaml"},
 		"fleet": {
 			"10.0.0.1/chat-gpu1/hanode.yaml", `"target":"http://127.0.0.1:7303"`, "10.0.0.4/chat-gpu2/hanode.yaml",
 		},
@@ -89,8 +97,8 @@ func testFleetDirectory(t *testing.T, release string) {
 					if path == "app-gate/gate.yaml" && hosts != nil {
 						released = strings.Replace(released, `"10.0.0.3:7001"`, `"10.0.0.3:7001", "10.0.0.4:7001"`, 1)
 					}
-					// The server of the model default leaves the host's own node.
-					if node, server, has := strings.Cut(released, `,"instances":`); has && name == "init" {
+					node, server, has := strings.Cut(released, `,"instances":`)
+					if has && name == "init" && defaultMoves {
 						released = node + "}"
 						moved := after[filepath.Dir(path)+"/default-1/hanode.yaml"]
 						if !strings.HasSuffix(moved, server) {

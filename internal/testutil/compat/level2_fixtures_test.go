@@ -52,6 +52,7 @@ func TestFixture_RecoveryAndAvailability(t *testing.T) {
 	t.Run("v0.5.0", func(t *testing.T) { testRecoveryAndAvailability(t, "v0.5.0", feature.Level3) })
 	t.Run("v0.6.0", func(t *testing.T) { testRecoveryAndAvailability(t, "v0.6.0", feature.Level3) })
 	t.Run("v0.7.0", func(t *testing.T) { testRecoveryAndAvailability(t, "v0.7.0", feature.Level4) })
+	t.Run("v0.8.0", func(t *testing.T) { testRecoveryAndAvailability(t, "v0.8.0", feature.Level5) })
 }
 
 func testRecoveryAndAvailability(t *testing.T, release string, level uint32) {

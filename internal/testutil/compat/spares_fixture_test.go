@@ -110,6 +110,7 @@ func testRevisionFile(t *testing.T, release string) {
 		"v0.5.0": {"2-577316742f0b", "57e90933591e"},
 		"v0.6.0": {"2-b17ca2220079", "1fc631bbfcbd"},
 		"v0.7.0": {"2-b7b6d47f6ba4", "aef952791e8b"},
+		"v0.8.0": {"2-9443a0ae1492", "358707986fed"},
 	}[release]
 	if released.ID() != want.id || released.Own() != want.own {
 		t.Fatalf("the revision is %s: %+v", released.ID(), released)

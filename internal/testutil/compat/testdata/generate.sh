@@ -81,7 +81,7 @@ fill() {
   done
   hactl model alias llama champion v1
   hactl group set chat --model llama:v1 --drain 2s --max-failovers 7 --preferred-zone east --yes
-  hactl group set batch --session-value-bytes 131072 --yes
+  hactl group set batch --session-value-bytes 131072 --session-quota 1GiB --yes
   await shows GROUP_PHASE_SERVING primary chat
   lose_quorum
   hactl auth revoke "$work/certs/stolen.pem"
@@ -94,7 +94,9 @@ fill() {
   printf '\0\1\377' | hactl session -g batch put binary -
   touch "$work/filled"
   await new_snapshot
-  touch "$work/late"
+  kill -STOP "${nodes[0]}"
+  cp data/state.db "$work/unflushed.db"
+  kill -CONT "${nodes[0]}"
   # These changes come after the snapshot, so a killed node has them only in its log.
   hactl session -g chat append s1 ' and more' --offset 7
   hactl session -g chat put s2 replaced
@@ -123,14 +125,15 @@ pack() { # pack NAME FILE...
 }
 
 for store in bolt segments; do
-  while :; do # again if a periodic flush has written the last changes to the state file
+  while :; do # again if another snapshot has included the last changes
     start $store $store
     fill >/dev/null
     record
     stop KILL
-    [ data/state.db -nt "$work/late" ] || break
+    find data/snapshots -name '*.meta' -newer "$work/unflushed.db" | grep -q . || break
     rm -rf data lost
   done
+  cp "$work/unflushed.db" data/state.db # as if the node had died before its next periodic flush
   pack $store data
 done
 
@@ -421,7 +424,7 @@ import json, os, pathlib
 os.set_blocking(3, True)
 message = open(3, "rb", closefd=False).readline()
 if json.loads(message)["State"]["CheckOnly"]:
-    os.write(3, b'""\n')
+    os.write(3, b'""\n"\\nversion "\n')  # no failure, and then the reply
 else:
     pathlib.Path("handover.json").write_bytes(message)
     os.write(3, b'"saved"\n')
