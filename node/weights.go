@@ -12,8 +12,8 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/engine/adapter"
-	"github.com/hastate/hastate/internal/engine/identify"
-	"github.com/hastate/hastate/internal/engine/identity"
+	"github.com/hastate/hastate/internal/engine/weights"
+	"github.com/hastate/hastate/internal/engine/weights/watcher"
 	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -21,9 +21,9 @@ import (
 
 // serverWeights is what a node knows about the weights of its own servers and the others'.
 type serverWeights struct {
-	identity.Table
+	weights.Table
 	// watchers identify the local servers, by group.
-	watchers map[string]*identify.Watcher
+	watchers map[string]*watcher.Watcher
 }
 
 // identifyWeights returns an instance whose weights the cluster learns. inner is the one that it wraps.
@@ -32,24 +32,24 @@ func (n *Node) identifyWeights(in InstanceConfig, attached, inner adapter.Instan
 	if in.Version != nil || in.Attach.Kind == adapter.KindGRPC {
 		return attached
 	}
-	launcher, _ := inner.(identify.Launcher)
-	watcher := identify.NewWatcher(attached, identify.Config{
+	launcher, _ := inner.(watcher.Launcher)
+	watched := watcher.New(attached, watcher.Config{
 		Attach:   in.Attach,
 		Address:  in.Address,
 		Launcher: launcher,
 		File:     n.dir.File("weights-" + url.PathEscape(in.Group) + ".json"),
 		Logger:   n.log.With("group", in.Group),
 		Edit:     func() string { return n.missedChanges().applying },
-		OnChange: func(id identity.Identity) {
+		OnChange: func(id weights.Identity) {
 			n.weights.Set(n.cfg.NodeID, in.Group, id)
 			n.discovery.GreetSoon("")
 		},
 	})
 	if n.weights.watchers == nil {
-		n.weights.watchers = map[string]*identify.Watcher{}
+		n.weights.watchers = map[string]*watcher.Watcher{}
 	}
-	n.weights.watchers[in.Group] = watcher
-	return watcher
+	n.weights.watchers[in.Group] = watched
+	return watched
 }
 
 // learnPeer implements discovery.Config.OnHello.
@@ -73,7 +73,7 @@ func (n *Node) weightsDiffer(group, node, other string) bool {
 }
 
 // weights implements routing.Live.Weights.
-func (s groupsSeen) weights(group string) identity.Group {
+func (s groupsSeen) weights(group string) weights.Group {
 	weights := s.n.weights.Group(group)
 	if weights.Mixed {
 		g, _ := s.n.machine.Group(group)

@@ -1257,7 +1257,7 @@ type HelloRequest struct {
 	DirectoryVersion string `protobuf:"bytes,24,opt,name=directory_version,json=directoryVersion,proto3" json:"directory_version,omitempty"`
 	// A gate in the caller's own directory was replaced, so the receiver should ask for it now.
 	DirectoryChanged bool `protobuf:"varint,25,opt,name=directory_changed,json=directoryChanged,proto3" json:"directory_changed,omitempty"`
-	// The weights of its model servers, as identity.Table writes them. Only in what a member sends to another.
+	// The weights of its model servers, as weights.Table writes them. Only in what a member sends to another.
 	Weights       string `protobuf:"bytes,40,opt,name=weights,proto3" json:"weights,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -2,7 +2,7 @@
 
 package child
 
-// Launched implements identify.Launcher.
+// Launched implements watcher.Launcher.
 func (a *attached) Launched() (pid int, command []string) {
 	a.child.mu.Lock()
 	defer a.child.mu.Unlock()

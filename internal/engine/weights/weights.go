@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package weights finds a model's files in the command of its server, and computes their digest.
+// Package weights finds a model's files in the command of its server, computes their digest,
+// and says whether two servers have the same weights. Package watcher finds out what a server has
+// loaded.
 package weights
 
 import (

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/hastate/hastate/internal/engine/identity"
+	"github.com/hastate/hastate/internal/engine/weights"
 )
 
 // Placement is what the client's gate asks of the gate at a server.
@@ -18,7 +18,7 @@ type Placement struct {
 	// Model is the version that the server must have.
 	Model string
 	// Weights are those from which the server's must not differ.
-	Weights identity.Model
+	Weights weights.Model
 	// Second is the node whose cache to warm, or empty.
 	Second string
 	// Conversation identifies a request with a prompt that is worth caching, and is otherwise
@@ -40,7 +40,7 @@ type Placement struct {
 func (p Placement) Encode(gate string) string {
 	query := "gate=" + url.QueryEscape(gate) + "&limit=" + strconv.Itoa(p.Limit) +
 		"&model=" + url.QueryEscape(p.Model) + "&second=" + url.QueryEscape(p.Second)
-	if p.Weights != (identity.Model{}) {
+	if p.Weights != (weights.Model{}) {
 		query += "&weights=" + url.QueryEscape(p.Weights.Encode())
 	}
 	if p.Waited { // it takes any free slot, so the server must not turn its conversation away
@@ -80,7 +80,7 @@ func ReadPlacement(h http.Header) *Placement {
 		case "model":
 			p.Model = value
 		case "weights":
-			p.Weights = identity.Decode(value)
+			p.Weights = weights.Decode(value)
 		case "second":
 			p.Second = value
 		case "conversation":

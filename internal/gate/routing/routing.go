@@ -13,8 +13,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/hastate/hastate/internal/engine/identity"
 	"github.com/hastate/hastate/internal/engine/kinds"
+	"github.com/hastate/hastate/internal/engine/weights"
 )
 
 // Cluster is what a node knows about the others. Each request calls it, so it must not block.
@@ -99,8 +99,8 @@ type Group struct {
 	// Models has the model version of each node.
 	Models    map[string]string
 	Inference bool
-	Kind      string         `json:",omitempty"`
-	Weights   identity.Group `json:",omitzero"`
+	Kind      string        `json:",omitempty"`
+	Weights   weights.Group `json:",omitzero"`
 }
 
 // Live is a node's own knowledge. Only Cluster is required.
@@ -125,7 +125,7 @@ type Live struct {
 	// same one. It must not block. If it is nil, all instances count as equal.
 	Model func(group, node string) string
 	// Weights identifies the weights of a group's servers. It must not block, and may be nil.
-	Weights func(group string) identity.Group
+	Weights func(group string) weights.Group
 }
 
 // View reads a node's own knowledge until Follow gives it a table. No method blocks.

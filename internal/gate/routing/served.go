@@ -2,13 +2,13 @@
 
 package routing
 
-import "github.com/hastate/hastate/internal/engine/identity"
+import "github.com/hastate/hastate/internal/engine/weights"
 
 // Served is the model with which a server answers a request.
 type Served struct {
 	// Version is its model version, in a form that is the same for equal models.
 	Version string
-	Weights identity.Model
+	Weights weights.Model
 }
 
 // Matches reports whether one server may continue the output of the other.
@@ -17,12 +17,12 @@ func (s Served) Matches(other Served) bool {
 }
 
 // Weights returns what is known about the weights of a group's servers.
-func (v *View) Weights(group string) identity.Group {
+func (v *View) Weights(group string) weights.Group {
 	if t := v.table.Load(); t != nil {
 		return t.Groups[group].Weights
 	}
 	if v.Live.Weights == nil {
-		return identity.Group{}
+		return weights.Group{}
 	}
 	return v.Live.Weights(group)
 }

@@ -5,7 +5,7 @@ package pool
 import (
 	"slices"
 
-	"github.com/hastate/hastate/internal/engine/identity"
+	"github.com/hastate/hastate/internal/engine/weights"
 	"github.com/hastate/hastate/internal/gate/balance"
 )
 
@@ -62,10 +62,10 @@ func (p *Pool) isInsider(server balance.Server) bool {
 
 // expectedWeights returns the weights for which a server was chosen. Its gate checks them, because the news
 // that it is ready again can arrive before that of its new weights.
-func (p *Pool) expectedWeights(node, name string) identity.Model {
+func (p *Pool) expectedWeights(node, name string) weights.Model {
 	servers := p.cfg.Cluster.Weights(p.group).Servers
 	if len(servers) == 0 {
-		return identity.Model{}
+		return weights.Model{}
 	}
 	if _, known := servers[node]; !known {
 		node = p.cfg.Cluster.Primary(p.group).Holder

@@ -1,19 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package identify
+package watcher
 
 import (
 	"reflect"
 	"testing"
 
-	"github.com/hastate/hastate/internal/engine/identity"
+	"github.com/hastate/hastate/internal/engine/weights"
 )
 
 func TestRecord_ReadsTheFirstFormat(t *testing.T) {
 	want := record{
 		Process:  processID{Boot: "b1", PID: 412, Ticks: 9000},
 		Source:   "/models/v2.gguf",
-		Identity: identity.Identity{{Name: "v2.gguf", Files: "gguf:3f2a", Reported: "9c1e"}},
+		Identity: weights.Identity{{Name: "v2.gguf", Files: "gguf:3f2a", Reported: "9c1e"}},
 		Names:    names{Current: "v2.gguf", Former: "v1.gguf", Edit: "2-abc"},
 	}
 	if got := readRecord("testdata/weights-v1.json"); !reflect.DeepEqual(got, want) {

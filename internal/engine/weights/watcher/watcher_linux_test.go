@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package identify
+package watcher
 
 import (
 	"context"
@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/engine/adapter"
-	"github.com/hastate/hastate/internal/engine/identity"
+	"github.com/hastate/hastate/internal/engine/weights"
 	"github.com/hastate/hastate/internal/testutil/gguf"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -99,10 +99,10 @@ func (h *host) stop() {
 }
 
 // identify runs a new node until it has reported the server as ready, and returns the identity.
-func (h *host) identify() identity.Model {
-	var id identity.Identity
-	h.cfg.OnChange = func(next identity.Identity) { id = next }
-	w := NewWatcher(readyServer{}, h.cfg)
+func (h *host) identify() weights.Model {
+	var id weights.Identity
+	h.cfg.OnChange = func(next weights.Identity) { id = next }
+	w := New(readyServer{}, h.cfg)
 	w.patience = time.Minute
 	ctx, cancel := context.WithCancel(h.t.Context())
 	var running sync.WaitGroup
@@ -192,7 +192,7 @@ func TestWatcher_OnlyTheNodesCommandShowsAPurpose(t *testing.T) {
 	h := newHost(t)
 	h.write("v1.gguf", 1)
 	h.write("v2.gguf", 2)
-	identify := func(file, command string) identity.Model {
+	identify := func(file, command string) weights.Model {
 		h.start(file)
 		h.cfg.Launcher = launched{h.server.Process.Pid, strings.Fields(command)}
 		return h.identify()

@@ -1,16 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package identity says whether model servers have the same weights. It is pure: package identify
-// finds out what a server has.
-//
-// Only a proven difference counts. What is unknown differs from nothing.
-package identity
+package weights
 
 import (
 	"net/url"
 	"slices"
 	"strings"
 )
+
+// Only a proven difference between two servers' weights counts. What is unknown differs from nothing.
 
 // MaxModels bounds an Identity, which is part of each greeting between nodes.
 const MaxModels = 64

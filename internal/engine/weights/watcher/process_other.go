@@ -2,7 +2,7 @@
 
 //go:build !linux
 
-package identify
+package watcher
 
 import "time"
 

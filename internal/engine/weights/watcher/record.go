@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package identify
+package watcher
 
 import (
 	"encoding/json"
@@ -9,7 +9,7 @@ import (
 	"slices"
 
 	"github.com/hastate/hastate/internal/base/fsutil"
-	"github.com/hastate/hastate/internal/engine/identity"
+	"github.com/hastate/hastate/internal/engine/weights"
 )
 
 // record is the content of Config.File. If that is missing or damaged, the server is identified again.
@@ -17,9 +17,9 @@ type record struct {
 	// Process is zero if it was not found.
 	Process processID `json:"process"`
 	// Source is the one that the server has reported, or empty.
-	Source   string            `json:"source"`
-	Identity identity.Identity `json:"identity"`
-	Names    names             `json:"names"`
+	Source   string           `json:"source"`
+	Identity weights.Identity `json:"identity"`
+	Names    names            `json:"names"`
 }
 
 // names follows what the server's command calls its weights.
@@ -35,7 +35,7 @@ type names struct {
 }
 
 // after returns the names once the server has an identity. edit is the one that is being applied, or "".
-func (n names) after(id identity.Identity, edit string) names {
+func (n names) after(id weights.Identity, edit string) names {
 	name := id.For("").Name
 	switch {
 	case name == "" || name == n.Current:

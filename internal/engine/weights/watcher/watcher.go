@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package identify finds out which weights a node's model server has loaded.
+// Package watcher finds out which weights a node's model server has loaded.
 //
 // It asks the server, finds its process, and takes the fingerprint of the files. That is done once for
 // each process, and kept in the data directory: the files may be replaced while the server runs.
-package identify
+package watcher
 
 import (
 	"context"
@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/engine/adapter"
-	"github.com/hastate/hastate/internal/engine/identity"
 	"github.com/hastate/hastate/internal/engine/preset"
+	"github.com/hastate/hastate/internal/engine/weights"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -43,7 +43,7 @@ type Config struct {
 	// Edit identifies the edit of the fleet's file that is being applied, or returns "".
 	Edit func() string
 	// OnChange gets each new identity. It must not block.
-	OnChange func(identity.Identity)
+	OnChange func(weights.Identity)
 	Logger   *slog.Logger
 }
 
@@ -63,11 +63,11 @@ type Watcher struct {
 	// described is the server's last description. Only Run uses it and the next field.
 	described []preset.Description
 	// published is the last argument of Config.OnChange.
-	published identity.Identity
+	published weights.Identity
 }
 
-// NewWatcher wraps an instance, and passes the identity that it last had to cfg.OnChange.
-func NewWatcher(in adapter.Instance, cfg Config) *Watcher {
+// New wraps an instance, and passes the identity that it last had to cfg.OnChange.
+func New(in adapter.Instance, cfg Config) *Watcher {
 	w := &Watcher{Instance: in, cfg: cfg, opened: time.Now(), patience: patience, requests: make(chan chan struct{}, 1)}
 	w.last.Store(new(readRecord(cfg.File)))
 	w.publish()

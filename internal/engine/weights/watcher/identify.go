@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package identify
+package watcher
 
 import (
 	"context"
@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/input"
-	"github.com/hastate/hastate/internal/engine/identity"
 	"github.com/hastate/hastate/internal/engine/preset"
 	"github.com/hastate/hastate/internal/engine/weights"
 )
@@ -74,9 +73,9 @@ func (w *Watcher) identify(ctx context.Context, mayBeNew bool) {
 }
 
 // ofStore returns the identity of a server that has a store of models.
-func ofStore(models []preset.Description) (id identity.Identity) {
-	for _, model := range models[:min(len(models), identity.MaxModels)] {
-		stored := identity.Model{
+func ofStore(models []preset.Description) (id weights.Identity) {
+	for _, model := range models[:min(len(models), weights.MaxModels)] {
+		stored := weights.Model{
 			Name:     input.Clean(model.Source, maxName),
 			Reported: hash(model.Facts),
 			Digest:   input.Clean(model.Digest, maxName),
@@ -90,9 +89,9 @@ func ofStore(models []preset.Description) (id identity.Identity) {
 }
 
 // ofLoaded returns the identity of a server that has loaded one model.
-func (w *Watcher) ofLoaded(ctx context.Context, server process, loaded preset.Description) identity.Identity {
+func (w *Watcher) ofLoaded(ctx context.Context, server process, loaded preset.Description) weights.Identity {
 	source, files := server.findFiles(loaded.Source)
-	model := identity.Model{
+	model := weights.Model{
 		Name:     input.Clean(w.nameOf(server, source), maxName),
 		Reported: hash(loaded.Facts),
 	}
@@ -106,7 +105,7 @@ func (w *Watcher) ofLoaded(ctx context.Context, server process, loaded preset.De
 	if source == "" || model.Files == "" && model.Reported == "" {
 		return nil
 	}
-	return identity.Identity{model}
+	return weights.Identity{model}
 }
 
 // nameOf returns what the operator has called a server's weights. If the node's command leaves that
