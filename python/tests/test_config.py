@@ -43,6 +43,11 @@ def test_reads_what_hactl_reads(config_file, form):
     assert "a:7001" in hactl("context", "list")
 
 
+def test_tabs_before_comments_and_in_empty_lines(config_file):
+    config_file.write_text(PLAIN.replace("\n", "\n\t\n\t# note\n"))
+    assert resolve(None, None, None, False) == PROD
+
+
 @pytest.mark.parametrize("name", ["prod", "true", "7", "it's: #1", "größe", "a b"])
 def test_reads_what_hactl_writes(config_file, name):
     hactl("context", "set", name, "--endpoints", ",".join(PROD.endpoints), "--tls-ca", PROD.tls.ca)
@@ -53,17 +58,19 @@ def test_reads_what_hactl_writes(config_file, name):
     ("text", "message"),
     [
         (PLAIN.replace("    prod", "\tprod"), "line 3: .*tabs"),
-        (PLAIN.replace("    tls_ca", "  tls_ca"), "line 7: unexpected indentation"),
+        (PLAIN.replace("    tls_ca", "  tls_ca"), "line 7: .*expected"),
         (PLAIN.replace("current: ", "current:\xa0"), "line 1: .*non-breaking"),
         (PLAIN.replace("tls_ca", "tls-ca"), "'tls-ca' is not known"),
         (PLAIN + "current: other\n", "line 8: key 'current' is repeated"),
         (PLAIN + "        plaintext: maybe\n", "true or false"),
         (PLAIN.replace("current: prod", "current: gone"), "context 'gone' is not in"),
         ("```yaml\n" + PLAIN, "line 1"),
-        ("contexts: [a, b", "expected a comma or ]"),
-        ("[" * 5000, "recursion"),
+        ("contexts: [a, b", "expected ',' or ']'"),
+        ("[" * 5000, "line [12]: "),
+        ("contexts: &loop {<<: *loop}", "recursion"),
+        ("current: \x00", "unacceptable character"),
     ],
-    ids=range(10),
+    ids=range(12),
 )
 def test_names_the_mistake(config_file, text, message):
     config_file.write_text(text)

@@ -15,7 +15,8 @@ USE = """
 import importlib.metadata, pathlib, sys, hastate
 package = pathlib.Path(hastate.__file__).parent
 assert package.is_relative_to(sys.prefix) and (package / "py.typed").exists(), package
-assert [r.partition(">")[0] for r in importlib.metadata.requires("hastate")] == ["grpcio", "protobuf"]
+required = [r.partition(">")[0] for r in importlib.metadata.requires("hastate")]
+assert required == ["grpcio", "protobuf", "pyyaml"]
 with hastate.Client(sys.argv[1], timeout=60) as client:
     client.sessions().put("installed", b"yes")
     print(client.sessions().get("installed").value.decode())
@@ -46,7 +47,7 @@ def git_url(directory):
 def test_installs(source, tmp_path, cluster):
     environment = tmp_path / "environment"
     venv.create(environment, symlinks=True)
-    # pip, hatchling and the two dependencies come from the test environment, which does not contain hastate.
+    # pip, hatchling and the dependencies come from the test environment, which does not contain hastate.
     (next(environment.glob("lib/*/site-packages")) / "tools.pth").write_text(sysconfig.get_path("purelib"))
     python = environment / "bin/python"
     run(python, "-m", "pip", "install", "--no-index", "--no-build-isolation", source(tmp_path), cwd=tmp_path)

@@ -16,13 +16,16 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 import grpc
+import yaml
 
-from . import _yaml
 from ._errors import InvalidArgument
 
 DEFAULT_ENDPOINT = "127.0.0.1:7001"
 _HOST_PORT = re.compile(r"(?:\[(?P<v6>[^\]\s]+)\]|(?P<host>[^\s:/\[\]]+)):(?P<port>[0-9]{1,5})")
 _BRACKETED_IPV4 = re.compile(r"^\[([0-9.]+)\]")  # templates write [$IP]:PORT for both families
+# Only libyaml, which PyYAML's wheels include, accepts tabs where hactl does, as in indented JSON.
+_LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
+_NULL = "tag:yaml.org,2002:null"
 _TRUE, _FALSE = ("true", "t", "yes", "y", "on", "1"), ("false", "f", "no", "n", "off", "0", "")
 
 
@@ -178,22 +181,37 @@ def _pem(path: str | os.PathLike[str] | None, kind: str) -> bytes | None:
 
 def _load(path: Path, required: bool) -> tuple[str, dict[str, Target]]:
     try:
-        config = _mapping(_yaml.parse(_text(path)), "top level", "current", "contexts")
+        config = _mapping(_parse(_text(path)), "top level", "current", "contexts")
         contexts = _mapping(config.get("contexts"), "contexts")
         return _scalar(config.get("current"), "current"), {n: _context(n, c) for n, c in contexts.items()}
     except (FileNotFoundError, NotADirectoryError):
         return "", {}
-    except (OSError, ValueError, RecursionError) as error:
+    except (OSError, ValueError, RecursionError, yaml.YAMLError) as error:
         if isinstance(error, PermissionError) and not required:  # services often run with another user's HOME
             return "", {}
         raise InvalidArgument(f"configuration file {path}: {error}") from None
 
 
-def _context(name: str, node: _yaml.Node) -> Target:
+def _parse(text: str) -> yaml.Node | None:
+    """Returns the first document as nodes, whose scalars stay text: a context may be named 007 or no."""
+    text = re.sub(r"(?m)^[ \t]+(?=#|$)", "", text)  # libyaml refuses a tab even before a comment
+    try:
+        return next(yaml.compose_all(text, _LOADER), None)
+    except yaml.MarkedYAMLError as error:
+        lines = text.split("\n")[: error.problem_mark.line + 1 if error.problem_mark else 1]
+        # The parser fails only in a later line, and does not say why.
+        for number, line in enumerate(lines, 1):
+            if "\xa0" in line.partition("#")[0]:
+                raise ValueError(f"line {number}: replace the non-breaking space (U+00A0) with a space") from None
+        problem = "YAML allows only spaces for indentation, not tabs" if re.match(r" *\t", lines[-1]) else error.problem
+        raise ValueError(f"line {len(lines)}: {problem}: {lines[-1].strip()[:80]!r}") from None
+
+
+def _context(name: str, node: yaml.Node) -> Target:
     where = f"contexts.{name}"
     values = _mapping(node, where, "endpoints", "tls_ca", "tls_cert", "tls_key", "plaintext")
     listed = values.get("endpoints")
-    items = listed if isinstance(listed, list) else [listed]
+    items = listed.value if isinstance(listed, yaml.SequenceNode) else [listed]
     endpoints = _split([_scalar(item, f"{where}.endpoints") for item in items])
     files = [_scalar(values.get(key), f"{where}.{key}") or None for key in ("tls_ca", "tls_cert", "tls_key")]
     plaintext = _scalar(values.get("plaintext"), f"{where}.plaintext").strip().lower()
@@ -202,18 +220,28 @@ def _context(name: str, node: _yaml.Node) -> Target:
     return Target(endpoints, TLS(*files) if any(files) else None, plaintext in _TRUE)
 
 
-def _mapping(node: _yaml.Node, where: str, *keys: str) -> dict[str, _yaml.Node]:
-    if node is None:
+def _mapping(node: yaml.Node | None, where: str, *keys: str) -> dict[str, yaml.Node]:
+    if node is None or node.tag == _NULL:
         return {}
-    if not isinstance(node, dict):
+    if not isinstance(node, yaml.MappingNode):
         raise ValueError(f'{where}: expected a mapping ("key: value" lines)')
-    for key in node:
-        if keys and key not in keys:
+
+    values: dict[str, yaml.Node] = {}
+    for key_node, value in node.value:
+        key = _scalar(key_node, where) or key_node.value
+        if key in values:
+            raise ValueError(f"line {key_node.start_mark.line + 1}: key {key!r} is repeated")
+        if keys and key not in (*keys, "<<"):
             raise ValueError(f"{where}: key {key!r} is not known (valid keys: {', '.join(keys)})")
-    return node
+        values[key] = value
+
+    bases = values.pop("<<", None)
+    for base in bases.value if isinstance(bases, yaml.SequenceNode) else [bases]:
+        values = _mapping(base, where, *keys) | values
+    return values
 
 
-def _scalar(node: _yaml.Node, where: str) -> str:
-    if isinstance(node, list | dict):
+def _scalar(node: yaml.Node | None, where: str) -> str:
+    if isinstance(node, yaml.CollectionNode):
         raise ValueError(f"{where}: expected a single value, not a list or mapping")
-    return node or ""
+    return "" if node is None or node.tag == _NULL else str(node.value)
