@@ -5,8 +5,8 @@
 set -eu
 cd "$(dirname "$0")/../.."
 case ${1:-} in
-oldest) name=python-oldest python=3.10 packages='grpcio==1.51.1 protobuf==4.21.12 pyyaml==6.0 pytest fastapi uvicorn' ;;
-*) name=python-env python=3.15 packages='grpcio grpcio-tools protobuf types-protobuf pyyaml types-pyyaml pytest ruff==0.17.9 mypy==2.5.0 build hatchling fastapi uvicorn' ;;
+oldest) name=python-oldest python=3.10 packages='grpcio==1.51.1 hpack==4.0.0 protobuf==4.21.12 pyyaml==6.0 pytest fastapi uvicorn' ;;
+*) name=python-env python=3.15 packages='grpcio grpcio-tools hpack protobuf types-protobuf pyyaml types-pyyaml pytest ruff==0.17.9 mypy==2.5.0 build hatchling fastapi uvicorn' ;;
 esac
 prefix=$(pwd)/bin/$name
 

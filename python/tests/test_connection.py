@@ -12,18 +12,19 @@ import weakref
 from concurrent.futures import ThreadPoolExecutor
 
 import grpc
+import hpack
 import pytest
 from cluster import PATIENCE, wait_for
 
 import hastate
-from hastate import _connection, _hpack, _session_watch
+from hastate import _connection, _session_watch
 
 
-def test_headers_of_the_standard():
-    """RFC 7541, C.6.1: Huffman codes, and names from the static table."""
-    block = bytes.fromhex("488264025885aec3771a4b6e919d29ad171863c78f0b97c8e9ae82ae43d3")
-    assert _hpack.decode(block) == {":status": "302", "": "https://www.example.com"}
-    assert _hpack.decode(_hpack.encode([("long", "x" * 20_000)])) == {"long": "x" * 20_000}
+def test_headers_leave_no_state_in_the_peer():
+    peer = hpack.Decoder()
+    headers = [("te", "trailers"), ("long", "x" * 2000)]
+    assert peer.decode(_connection._encode(*headers)) == headers
+    assert not peer.header_table.dynamic_entries
 
 
 def test_error_text_arrives_whole(cluster):

@@ -16,7 +16,7 @@ import importlib.metadata, pathlib, sys, hastate
 package = pathlib.Path(hastate.__file__).parent
 assert package.is_relative_to(sys.prefix) and (package / "py.typed").exists(), package
 required = [r.partition(">")[0] for r in importlib.metadata.requires("hastate")]
-assert required == ["grpcio", "protobuf", "pyyaml"]
+assert required == ["grpcio", "hpack", "protobuf", "pyyaml"]
 with hastate.Client(sys.argv[1], timeout=60) as client:
     client.sessions().put("installed", b"yes")
     print(client.sessions().get("installed").value.decode())

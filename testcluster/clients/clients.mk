@@ -30,7 +30,7 @@ bench-survival: $(CLIENTS)/node_modules/.package-lock.json $(ROUTERS)/complete #
 
 .PHONY: test-agents bench-conversations
 bin/python-agents/.installed: $(CLIENTS)/clients.mk
-	python3 -m venv --clear $(@D) && $(@D)/bin/pip install --quiet openai-agents==0.30.0 grpcio protobuf pyyaml pytest && touch $@
+	python3 -m venv --clear $(@D) && $(@D)/bin/pip install --quiet openai-agents==0.30.0 grpcio hpack protobuf pyyaml pytest && touch $@
 
 test-agents: $(if $(AGENTS_PYTHON),,bin/python-agents/.installed) ## the Python OpenAI Agents SDK converses while the host of a real llama-server is killed five times
 	@llama='$(LLAMA_SERVER)'; llama=$${llama:-$$(scripts/model-server.sh llama-server)} && \

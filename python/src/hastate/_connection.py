@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The client's side of gRPC on one HTTP/2 connection. ADR 37 says why this is not grpcio."""
+"""The client's side of gRPC on one HTTP/2 connection. ADR 37 says why this is not grpcio or h2."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from collections.abc import Callable, Mapping
 from typing import Any
 from urllib.parse import unquote
 
+import hpack
 from google.protobuf.message import DecodeError
 
-from . import _hpack
 from ._dial import dial, host_of
 from ._errors import STATUS_DETAILS, Error, Interrupted, Refused, from_status
 from ._loops import READ_BYTES, Loop, Transport, attach, call_soon
@@ -47,6 +47,18 @@ def _frame(kind: int, flags: int, stream: int, payload: bytes | bytearray = b"")
     return _FRAME.pack(len(payload) << 8 | kind, flags, stream) + payload
 
 
+@functools.lru_cache(16)  # most calls have the same timeout
+def _encode(*headers: tuple[str, str]) -> bytes:
+    """Adds nothing to the peer's header table, so any connection can send the result at any time."""
+    return hpack.Encoder().encode([hpack.NeverIndexedHeaderTuple(*header) for header in headers], huffman=False)
+
+
+@functools.lru_cache(16)  # all successful responses have the same few
+def _decode(block: bytes) -> Mapping[str, str]:
+    """A block refers to no earlier one, because the client has turned off its header table."""
+    return {str(name): str(value) for name, value in hpack.Decoder().decode(block)}
+
+
 @functools.lru_cache(64)
 def _request_headers(scheme: str, host: str, method: str, cluster: str) -> bytes:
     headers = [
@@ -59,7 +71,7 @@ def _request_headers(scheme: str, host: str, method: str, cluster: str) -> bytes
     ]
     if cluster:  # so that a node of another one rejects a write before applying it
         headers.append(("hastate-cluster-bin", base64.b64encode(cluster.encode()).decode()))
-    return _hpack.encode(headers)
+    return _encode(*headers)
 
 
 class Call:
@@ -136,7 +148,7 @@ class Connection(asyncio.BufferedProtocol):
         self._next_stream += 2
         block = _request_headers("https" if self.tls else "http", self._host, method, cluster)
         if timeout is not None:
-            block += _hpack.encode([("grpc-timeout", f"{min(math.ceil(timeout * 1000), 99_999_999)}m")])
+            block += _encode(("grpc-timeout", f"{min(math.ceil(timeout * 1000), 99_999_999)}m"))
         self._output.append(_frame(HEADERS, END_HEADERS, call.stream, block))
         if self._next_stream > LAST_STREAM:
             self.close("the connection has no stream numbers left")
@@ -229,7 +241,7 @@ class Connection(asyncio.BufferedProtocol):
             self._parse(self._decrypt(self._session, data) if self._session else data)
         except ssl.SSLError as error:
             self.close(f"TLS: {error}")
-        except (ValueError, IndexError, struct.error, DecodeError) as error:
+        except (ValueError, IndexError, struct.error, hpack.HPACKError, DecodeError) as error:
             self.close(f"the response is not hastate's gRPC: {error}")
         self._flush()
 
@@ -312,7 +324,7 @@ class Connection(asyncio.BufferedProtocol):
         if not (call and flags & END_HEADERS):
             return
 
-        headers = _hpack.decode(self._header_block)
+        headers = _decode(self._header_block)
         if self._headers_end_stream or headers.get(":status") != "200":
             error = self._error_of(headers)
             if call.last and self._headers_end_stream and not call.unsent:
