@@ -63,8 +63,6 @@ const (
 	DrainingSlowly
 	// Withdrawing means that the server is about to leave its pool.
 	Withdrawing
-	// Replaced means that another node has become the primary.
-	Replaced
 	// Abandoned means that a replaced primary is not expected to send anything more.
 	Abandoned
 	// Overdue means that the primary's renewal is late, and its gate does not answer a probe at
@@ -93,8 +91,6 @@ const (
 	Keep Action = iota
 	// Postpone leaves it running, but it can move in a moment.
 	Postpone
-	// Detach lets it finish as an Unleased attempt.
-	Detach
 	// Race leaves it running, and starts a second attempt elsewhere.
 	Race
 	// Move cancels it, and the request continues elsewhere.
@@ -115,8 +111,6 @@ type State struct {
 	Racing bool
 	// Second is set if this is that second attempt.
 	Second bool
-	// MayDetach is set if the request may finish on a former primary.
-	MayDetach bool
 	// SurvivesDemotion is set if the local server keeps working on its requests when it is demoted.
 	SurvivesDemotion bool
 }
@@ -126,18 +120,12 @@ func Decide(e Event, s State) Action {
 	leased := s.Kind == Leased
 	balanced := s.Kind == Balanced
 	switch e {
-	case DrainExpired, Reloading:
-		if leased && s.MayDetach && s.SurvivesDemotion {
-			return Detach
-		}
-		if e == DrainExpired {
-			return Decide(LeaseEnded, s)
-		}
+	case Reloading:
 		if s.Recovery > Requeue {
 			s.Recovery = None // the drain has moved every stream that another server can take
 		}
 		return s.cancelIf(leased || balanced)
-	case LeaseEnded:
+	case LeaseEnded, DrainExpired:
 		return s.cancelIf(leased || balanced && !s.SurvivesDemotion)
 	case WithdrawalExpired:
 		return s.cancelIf(balanced)
@@ -150,10 +138,6 @@ func Decide(e Event, s State) Action {
 		return s.cancelIf(!leased)
 	case Abandoned:
 		return s.cancelIf(leased)
-	case Replaced:
-		if leased && s.MayDetach {
-			return Detach
-		}
 	case LeasePaused, Overdue:
 		return s.escapeIf(leased)
 	case Silent, Stalled:
@@ -164,7 +148,7 @@ func Decide(e Event, s State) Action {
 			return Race
 		}
 	case Draining, DrainingSlowly:
-		if leased && !s.MayDetach {
+		if leased {
 			return s.planMove(e == DrainingSlowly)
 		}
 	case Yielding:

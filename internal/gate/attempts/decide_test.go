@@ -8,13 +8,12 @@ import (
 	"testing"
 )
 
-// A row has one letter per Recovery, from None to ResumeAtRisk: . for Keep, and P, D, R, M and C
-// for Postpone, Detach, Race, Move and Cut.
+// A row has one letter per Recovery, from None to ResumeAtRisk: . for Keep, and P, R, M and C
+// for Postpone, Race, Move and Cut.
 const (
 	keep    = "......"
 	cancel  = "CMMMMM"
 	cut     = "CCCCCC"
-	detach  = "DDDDDD"
 	escape  = ".MMMMM"
 	planned = "..MPMM"
 )
@@ -33,7 +32,6 @@ var rules = []struct {
 	{LeasePaused, []Kind{Leased}, "last", keep},
 	{LeasePaused, []Kind{Leased}, "alternative", escape},
 
-	{DrainExpired, []Kind{Leased}, "detach survives", detach},
 	{DrainExpired, []Kind{Balanced}, "survives", keep},
 	{DrainExpired, []Kind{Leased, Balanced}, "last", cut},
 	{DrainExpired, []Kind{Leased, Balanced}, "", cancel},
@@ -44,19 +42,14 @@ var rules = []struct {
 	{ServerFailed, []Kind{Balanced, Unleased}, "last", cut},
 	{ServerFailed, []Kind{Balanced, Unleased}, "", cancel},
 
-	{Reloading, []Kind{Leased}, "detach survives", detach},
 	{Reloading, []Kind{Leased, Balanced}, "last", cut},
 	{Reloading, []Kind{Leased, Balanced}, "", "CMMCCC"},
 
-	{Draining, []Kind{Leased}, "detach", keep},
 	{Draining, []Kind{Leased}, "alternative", planned},
 
-	{DrainingSlowly, []Kind{Leased}, "detach", keep},
 	{DrainingSlowly, []Kind{Leased}, "alternative", "..MPPM"},
 
 	{Withdrawing, []Kind{Balanced}, "alternative", planned},
-
-	{Replaced, []Kind{Leased}, "detach", detach},
 
 	{Abandoned, []Kind{Leased}, "last", cut},
 	{Abandoned, []Kind{Leased}, "", cancel},
@@ -87,7 +80,6 @@ func wantedRow(e Event, s State) string {
 	set := map[string]bool{
 		"last":        s.LastTry,
 		"alternative": s.Alternative,
-		"detach":      s.MayDetach,
 		"survives":    s.SurvivesDemotion,
 		"racing":      s.Racing,
 		"second":      s.Second,
@@ -103,18 +95,17 @@ func wantedRow(e Event, s State) string {
 }
 
 func TestDecide_EveryCell(t *testing.T) {
-	letters := map[Action]string{Keep: ".", Postpone: "P", Detach: "D", Race: "R", Move: "M", Cut: "C"}
+	letters := map[Action]string{Keep: ".", Postpone: "P", Race: "R", Move: "M", Cut: "C"}
 	for e := range Unreachable + 1 {
 		for kind := range Unleased + 1 {
-			for flags := range 64 {
+			for flags := range 32 {
 				s := State{
 					Kind:             kind,
 					LastTry:          flags&1 != 0,
 					Alternative:      flags&2 != 0,
-					MayDetach:        flags&4 != 0,
-					SurvivesDemotion: flags&8 != 0,
-					Racing:           flags&16 != 0,
-					Second:           flags&32 != 0,
+					SurvivesDemotion: flags&4 != 0,
+					Racing:           flags&8 != 0,
+					Second:           flags&16 != 0,
 				}
 				want, got := wantedRow(e, s), ""
 				for s.Recovery = None; s.Recovery <= ResumeAtRisk; s.Recovery++ {

@@ -143,11 +143,8 @@ func (g *Gate) setGateHeaders(header http.Header, call *call, dest target) {
 		header.Set(protocol.HeaderFallback, dest.fallback)
 	}
 
-	// Say what a drain should do with the request: let it finish on the former primary, or ask this
-	// gate, its origin, to move it.
-	if call.MayDetach() {
-		header.Set(protocol.HeaderDetach, "1")
-	} else if call.resendAllowed && call.Info.Generates {
+	// A drain asks this gate, the origin, to move the stream.
+	if call.resendAllowed && call.Info.Generates {
 		header.Set(protocol.HeaderOrigin, g.cfg.Node)
 	}
 

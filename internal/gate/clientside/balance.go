@@ -26,10 +26,9 @@ func (g *Gate) allowBalancing(call *call) {
 
 // member returns the target for a member of the request's pool.
 func (c *call) member(node string) target {
-	if node == c.Config.Node {
-		return target{local: c.gate.serverSide.Server(c.Group), balanced: true}
-	}
-	return target{node: node, balanced: true}
+	dest := c.gate.targetAt(c.Group, node)
+	dest.balanced = true
+	return dest
 }
 
 // Avoids implements pool.Attempts.

@@ -3,24 +3,17 @@
 package clientside
 
 import (
-	"cmp"
 	"net/http"
 	"sync/atomic"
 	"time"
 
 	"github.com/hastate/hastate/internal/gate/clientside/fallbackurl"
 	"github.com/hastate/hastate/internal/gate/exchange"
-	"github.com/hastate/hastate/internal/gate/serverside"
 )
 
-const (
-	// urlDelay is how long a request waits before it goes to the URL while a standby is about to
-	// take over.
-	urlDelay = 2 * time.Second
-	// standbyProbeTimeout is how long a standby's gate has to respond before the next target is
-	// tried.
-	standbyProbeTimeout = 250 * time.Millisecond
-)
+// urlDelay is how long a request waits before it goes to the URL while a standby is about to take
+// over.
+const urlDelay = 2 * time.Second
 
 // alternatives is what a request remembers between attempts if it may go to a server without the
 // lease, on a route with a fallback or a pool.
@@ -54,77 +47,27 @@ func (a *alternatives) avoids(dest target) bool {
 	return a != nil && time.Since(a.failed[dest]) < Cooldown
 }
 
-// urlTerms says when a request may go to the fallback URL.
-type urlTerms struct {
-	// allowed is set if the request may go there at all.
-	allowed bool
-	// overdue is set if it need not wait for a standby to take over.
-	overdue bool
-}
-
-// chooseFallback returns a fallback target, or false if none is usable. regular is the target that
-// the request would have otherwise: one that is silent or has just failed it, or the zero target if
-// there is none.
-func (g *Gate) chooseFallback(call *call, regular target) (target, bool) {
-	// A late renewal alone does not justify the URL: the primary's gate must be unresponsive too.
-	primaryLost := regular.silent && g.primaryUnresponsive(regular.node)
-	onlyLate := regular.silent && !primaryLost
+// urlIsDue reports whether a request that no server can take goes to the fallback URL now. primary is
+// one that is silent or has just failed it, or the zero target if there is none.
+func (g *Gate) urlIsDue(call *call, primary target) bool {
 	// The URL has another model, which cannot continue a stream.
-	resuming := call.resuming()
+	if call.Fallback.URL() == "" || !call.alternatives.urlAllowed.Load() || call.resuming() {
+		return false
+	}
 
-	return g.fallbackTarget(&call.Policy, call.alternatives, urlTerms{
-		allowed: call.alternatives.urlAllowed.Load() && !resuming && !onlyLate,
-		overdue: primaryLost || call.allowance().Held >= urlDelay,
-	})
+	// A late renewal alone does not justify the URL: the primary's gate must be unresponsive too.
+	if primary.silent {
+		return g.primaryUnresponsive(primary.node)
+	}
+
+	// A switchover must not send prompts elsewhere, so the request first waits for a successor.
+	canElect := g.cfg.Cluster.Quorum() && len(g.cfg.Cluster.Candidates(call.Group)) > 0
+	return !canElect || call.allowance().Held >= urlDelay
 }
 
-// fallbackTarget returns the first usable fallback target of a route. It skips those that state
-// avoids. state may be nil.
-func (g *Gate) fallbackTarget(route *exchange.Policy, state *alternatives, url urlTerms) (target, bool) {
-	local := g.serverSide.Server(route.Group)
-	standbys := g.cfg.Cluster.Candidates(route.Group)
-	hasQuorum := g.cfg.Cluster.Quorum()
-	for _, kind := range route.Fallback.Targets {
-		switch kind {
-		case exchange.FallbackStandby:
-			if dest, ok := g.fallbackStandby(standbys, local, state); ok {
-				return dest, true
-			}
-		case exchange.FallbackLocal:
-			// The local server stands in only while the cluster has no quorum to elect a primary.
-			dest := target{local: local, fallback: kind}
-			if !hasQuorum && local.AcceptsFallback() && !state.avoids(dest) {
-				return dest, true
-			}
-		default:
-			// Any other entry is the URL itself, which is always the last.
-			//
-			// A switchover must not send prompts elsewhere, so the URL is not used while the
-			// cluster can elect a successor, unless that is overdue.
-			canElect := hasQuorum && len(standbys) > 0
-			return target{fallback: exchange.FallbackURL}, url.allowed && (url.overdue || !canElect)
-		}
-	}
-	return target{}, false
-}
-
-// fallbackStandby returns the first of the standbys that is usable as a fallback target. local is
-// the group's server on this node, or nil.
-func (g *Gate) fallbackStandby(standbys []string, local *serverside.Server, state *alternatives) (target, bool) {
-	timeout := cmp.Or(g.cfg.ProbeTimeout, standbyProbeTimeout)
-	for _, node := range standbys {
-		dest := target{fallback: exchange.FallbackStandby}
-		var usable bool
-		if node == g.cfg.Node {
-			dest.local = local
-			usable = local.AcceptsFallback()
-		} else {
-			dest.node = node
-			usable = !g.gates.Unresponsive(node, timeout)
-		}
-		if usable && !state.avoids(dest) {
-			return dest, true
-		}
-	}
-	return target{}, false
+// hasFallback reports whether a route's fallback could take a request now. urlAllowed is set if that
+// request may go to a URL.
+func (g *Gate) hasFallback(route *exchange.Policy, urlAllowed bool) bool {
+	_, hasServer := g.firstUsable(g.substitutes(route), nil)
+	return hasServer || (urlAllowed && route.Fallback.URL() != "")
 }

@@ -139,11 +139,9 @@ func (g *Gate) Ready(ctx context.Context, group string) error {
 	if pool := g.pools[group]; pool != nil && pool.Reachable() {
 		return nil
 	}
+	const urlAllowed = true
 	for _, route := range g.cfg.Routes {
-		if route.Group != group || route.Fallback == nil {
-			continue
-		}
-		if _, usable := g.fallbackTarget(&route, nil, urlTerms{allowed: true, overdue: true}); usable {
+		if route.Group == group && route.Fallback != nil && g.hasFallback(&route, urlAllowed) {
 			return nil
 		}
 	}

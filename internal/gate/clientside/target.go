@@ -7,7 +7,6 @@ import (
 	"context"
 	"net"
 	"net/http"
-	"slices"
 	"time"
 
 	"github.com/hastate/hastate/internal/base/sockets"
@@ -61,15 +60,9 @@ func (t target) kind() attempts.Kind {
 	}
 }
 
-// choose returns the first usable target of those that the route and the request allow, or why
-// there is none:
-//
-//  1. the balanced servers in the request's order, for a session the next one, or with
-//     Route.Standbys the next standby;
-//  2. the primary, under its lease;
-//  3. the fallback targets.
-//
-// A target that has just failed the request is skipped while a later one is usable.
+// choose returns the target of a request's next attempt, or why there is none. A request goes to the
+// pool or the primary, and then to the fallback URL. Its route's settings only give the order within
+// the pool: see order.go.
 func (g *Gate) choose(call *call) (target, *protocol.Failure) {
 	if call.primaryOnly {
 		return g.choosePrimary(call.Group, call.Named)
@@ -80,93 +73,46 @@ func (g *Gate) choose(call *call) (target, *protocol.Failure) {
 		}
 	}
 
-	if dest, ok := g.chooseForSession(call); ok {
+	primary, failure := g.choosePrimary(call.Group, call.Named)
+	if call.balancing != nil {
+		primary, failure = g.balancedAtPrimary(call, primary, failure)
+	}
+
+	// A fallback applies if there is no primary, or if that is silent or has just failed the request.
+	// A final failure, such as an unknown group, stands.
+	mayFallBack := call.needsNoLease() && call.Fallback != nil && (failure == nil || !failure.Final)
+	fallsBack := mayFallBack && (failure != nil || primary.silent || call.alternatives.avoids(primary))
+
+	order := g.inTurn(call)
+	if fallsBack {
+		order = append(order, g.substitutes(&call.Policy)...)
+	}
+	if dest, ok := g.firstUsable(order, call.alternatives); ok {
 		return dest, nil
 	}
-
-	dest, failure := g.chooseStandbyOrPrimary(call)
-	if failure == nil && call.balancing != nil {
-		dest, failure = g.balancedAtPrimary(call, dest)
+	if fallsBack && g.urlIsDue(call, primary) {
+		return target{fallback: exchange.FallbackURL}, nil
 	}
-
-	if failure != nil && failure.Kind == protocol.KindNoPrimary && call.balancing != nil {
-		failure.Reason = "the group has no model server that is ready"
-	}
-
-	// Prefer a fallback target if there is no regular one, or if that is silent or has just failed
-	// the request. A final failure, such as an unknown group, stands.
-	mayFallBack := call.needsNoLease() && call.Fallback != nil
-	if !mayFallBack || (failure != nil && failure.Final) {
-		return dest, failure
-	}
-	if failure == nil && !dest.silent && !call.alternatives.avoids(dest) {
-		return dest, nil
-	}
-	if fallback, ok := g.chooseFallback(call, dest); ok {
-		return fallback, nil
-	}
-	return dest, failure
-}
-
-// chooseForSession returns the server whose turn it is to take a new WebSocket or gRPC stream. It
-// reports false if the request goes to the primary: it is no such session, it has been refused
-// once, or it is the primary's turn.
-//
-// A session takes no slot in the pool, because it may be idle for hours.
-func (g *Gate) chooseForSession(call *call) (target, bool) {
-	if !call.Info.Session || call.Balance != exchange.BalanceSpread || call.Result.Retries > 0 {
-		return target{}, false
-	}
-	node, ok := g.pools[call.Group].NextForSession()
-	switch {
-	case !ok || node == g.cfg.Cluster.Primary(call.Group).Node:
-		return target{}, false
-	case node == g.cfg.Node:
-		return target{local: g.serverSide.Server(call.Group)}, true
-	default:
-		return target{node: node, unchecked: true}, true
-	}
+	return primary, failure
 }
 
 // balancedAtPrimary returns how a balanced request uses the primary when the pool offers no server,
 // or why it must wait. A member that has yet to be polled needs no lease, so that the request can
-// still be raced if that server stalls.
-func (g *Gate) balancedAtPrimary(call *call, primary target) (target, *protocol.Failure) {
-	if failure := call.balancing.CheckLeased(primary.name(g.cfg.Node), primary.epoch); failure != nil {
+// still be raced if that server stalls. primary and failure are the results of choosePrimary.
+func (g *Gate) balancedAtPrimary(call *call, primary target, failure *protocol.Failure) (target, *protocol.Failure) {
+	if failure == nil {
+		failure = call.balancing.CheckLeased(primary.name(g.cfg.Node), primary.epoch)
+	}
+	if failure != nil {
+		if failure.Kind == protocol.KindNoPrimary {
+			failure.Reason = "the group has no model server that is ready"
+		}
 		return target{}, failure
 	}
 	if primary.local == nil && !primary.silent && call.balancing.ChooseUnpolled(primary.node) {
 		return call.member(primary.node), nil
 	}
 	return primary, nil
-}
-
-// chooseStandbyOrPrimary is choose without the pool and the fallback. On a route with Standbys,
-// first attempts rotate among the standbys, and retries go to the primary.
-func (g *Gate) chooseStandbyOrPrimary(call *call) (target, *protocol.Failure) {
-	if call.Standbys && call.Result.Retries == 0 {
-		if standby, ok := g.nextStandby(call.Group); ok {
-			return standby, nil
-		}
-	}
-	return g.choosePrimary(call.Group, call.Named)
-}
-
-// nextStandby returns the standby whose turn it is. It reports false if the group has none, or if
-// that is the local server and it is not ready.
-func (g *Gate) nextStandby(group string) (target, bool) {
-	standbys := slices.DeleteFunc(g.cfg.Cluster.Standbys(group), g.cfg.Cluster.Weights(group).IsOutsider)
-	if len(standbys) == 0 {
-		return target{}, false
-	}
-	node := standbys[g.standbyTurn.Add(1)%uint64(len(standbys))]
-	if node != g.cfg.Node {
-		return target{node: node}, true
-	}
-	if local := g.serverSide.Server(group); local != nil && local.Ready() {
-		return target{local: local}, true
-	}
-	return target{}, false
 }
 
 // choosePrimary returns a group's primary. named is set if the client chose the group.

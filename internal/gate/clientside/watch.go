@@ -151,7 +151,7 @@ func (g *Gate) checkPrimary(server attempts.Server, running []*exchange.Attempt,
 	}
 }
 
-// checkReplaced raises the events for a leased attempt at a primary that has been replaced.
+// checkReplaced raises Abandoned for a leased attempt at a primary that has been replaced.
 func checkReplaced(attempt *exchange.Attempt, now time.Time) {
 	if attempt.Kind() != attempts.Leased {
 		return
@@ -159,11 +159,6 @@ func checkReplaced(attempt *exchange.Attempt, now time.Time) {
 	failover := &attempt.Failover
 	if failover.Replaced.IsZero() {
 		failover.Replaced = now
-	}
-
-	// A primary that has handed over in good order may finish some requests without its lease.
-	if !failover.Lost {
-		attempt.Request.Owner.Handle(attempt, exchange.Event{Event: attempts.Replaced})
 	}
 
 	// Stop waiting for a primary that was lost, or that has had enough time to send the rest.
@@ -191,7 +186,7 @@ func (g *Gate) fallbackCheck() func(*exchange.Exchange) bool {
 		key := cacheKey{fallback: call.Fallback, urlAllowed: urlAllowed}
 		usable, cached := cache[key]
 		if !cached {
-			_, usable = g.fallbackTarget(&call.Policy, nil, urlTerms{allowed: urlAllowed, overdue: true})
+			usable = g.hasFallback(&call.Policy, urlAllowed)
 			cache[key] = usable
 		}
 		return usable

@@ -80,7 +80,6 @@ type Event struct {
 func (e Event) State(attempt *Attempt) attempts.State {
 	return attempts.State{
 		Kind:             attempt.Kind(),
-		MayDetach:        attempt.Request.MayDetach(),
 		SurvivesDemotion: e.SurvivesDemotion,
 		Alternative:      e.hasAlternative(attempt.Request),
 	}
@@ -94,7 +93,7 @@ func (e Event) hasAlternative(request *Exchange) bool {
 	return len(e.Successors) > 0 || e.CanContinue != nil
 }
 
-// Apply decides what the event means for an attempt, and detaches or cancels the attempt. It does
+// Apply decides what the event means for an attempt, and cancels the attempt if it must end. It does
 // not start a race, which is left to the watcher.
 //
 // endsResponse is set if the response cannot outlive the attempt. The whole request is then
@@ -105,22 +104,17 @@ func (e Event) Apply(attempt *Attempt, state attempts.State, endsResponse bool) 
 		return attempts.Keep, false
 	}
 	action := attempts.Decide(e.Event, state)
-	if e.DryRun {
+	ends := action == attempts.Move || action == attempts.Cut
+	if e.DryRun || !ends {
 		return action, false
 	}
 
-	switch action {
-	case attempts.Move, attempts.Cut:
-		cause := Causes[e.Event]
-		wasRunning := attempt.Cancel(cause)
-		if wasRunning && endsResponse {
-			attempt.Request.Cancel(cause)
-		}
-		return action, true
-	case attempts.Detach:
-		attempt.Request.Config.Attempts.Detach(attempt)
+	cause := Causes[e.Event]
+	wasRunning := attempt.Cancel(cause)
+	if wasRunning && endsResponse {
+		attempt.Request.Cancel(cause)
 	}
-	return action, false
+	return action, true
 }
 
 // Actions counts attempts by what an event did with them. The index is an attempts.Action.

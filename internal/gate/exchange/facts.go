@@ -3,7 +3,6 @@
 package exchange
 
 import (
-	"slices"
 	"time"
 
 	"github.com/hastate/hastate/gate/resume"
@@ -81,8 +80,6 @@ type Sender struct {
 	Resends bool
 	// Moved is protocol.Digest.Moved.
 	Moved bool
-	// Detach is set if it lets the request finish on a former primary.
-	Detach bool
 	// Prefilled is protocol.HeaderPrefilled. An application gate's own probes have none.
 	Prefilled string
 }
@@ -114,12 +111,4 @@ func (f *Facts) MayBalance() bool { return f.Balance != "" && f.Info.Stateless &
 // MayFallBack reports whether a target of the route's fallback may take the request.
 func (f *Facts) MayFallBack() bool {
 	return f.Fallback != nil && f.Info.Stateless && !f.StaysOnServer()
-}
-
-// MayDetach reports whether the request may finish on a former primary.
-func (f *Facts) MayDetach() bool {
-	if f.FromGate() {
-		return f.From.Detach
-	}
-	return f.MayFallBack() && slices.Contains(f.Fallback.Targets, FallbackStandby)
 }

@@ -30,8 +30,6 @@ const (
 	HeaderOrigin = "X-Ha-Origin"
 	// HeaderBalance is a Placement.
 	HeaderBalance = "X-Ha-Balance"
-	// HeaderDetach lets the request finish on a former primary.
-	HeaderDetach = "X-Ha-Detach"
 	// HeaderLastTry says that the sender cannot repeat the request.
 	HeaderLastTry = "X-Ha-Last-Try"
 	// HeaderDigest is a Digest.

@@ -260,7 +260,6 @@ func (g *Gate) checkTarget(call *request, header http.Header) *protocol.Failure 
 	call.From = senderOf(header)
 	call.From.Origin = call.head.app.name
 	call.From.Resends = header.Get(protocol.HeaderLastTry) == ""
-	call.From.Detach = call.From.Detach && mayFallBack
 	placement := call.From.Placement
 
 	// A request without a placement is not balanced. It must run under the lease, unless the route

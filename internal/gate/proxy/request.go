@@ -110,7 +110,6 @@ func senderOf(header http.Header) exchange.Sender {
 		AsFallback: header.Get(protocol.HeaderFallback) != "",
 		Moved:      protocol.ReadDigest(header).Moved,
 		Prefilled:  header.Get(protocol.HeaderPrefilled),
-		Detach:     header.Get(protocol.HeaderDetach) != "",
 		Check:      header.Get(protocol.HeaderCheck) != "",
 		Examine:    header.Get(protocol.HeaderExamine) != "",
 	}

@@ -12,7 +12,7 @@ func TestAllFeatures(t *testing.T) {
 	gatetest.RunWithAllFeatures(t,
 		TestDrain_MovesStreams,
 		TestDrain_MovesQueuedStream,
-		TestDrain_FinishesInPlaceWithFallback,
+		TestDrain_AStreamContinuesAtTheFallback,
 		TestDrain_WithUnmovableRequest,
 	)
 }

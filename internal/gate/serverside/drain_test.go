@@ -15,6 +15,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/protocol"
 	"github.com/hastate/hastate/internal/gate/proxy"
@@ -237,27 +238,28 @@ func TestDrain_MovesStreams(t *testing.T) {
 	})
 }
 
-func TestDrain_FinishesInPlaceWithFallback(t *testing.T) {
+// A fallback changes nothing about a drain: the stream moves, and need not wait for the next primary.
+func TestDrain_AStreamContinuesAtTheFallback(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		for _, survives := range []bool{true, false} {
-			w, more := gatetest.NewWorld(t), make(chan struct{})
-			old := w.Add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-				gatetest.Respond(w, r, "text/event-stream", strings.Repeat(gatetest.ToolChunk, 20))
-				<-more
-				_, _ = io.WriteString(w, gatetest.LastChunks)
-			}), func(c *proxy.Config) { c.Instances[0].SurvivesDemotion = survives })
-			next := w.Add("n2", gatetest.Echo, func(c *proxy.Config) {
-				c.Fallback = &proxy.Fallback{Targets: []string{proxy.FallbackStandby}}
-			})
-			w.Serve(old, 7)
-			got, err := gatetest.Interrupted(t, next, gatetest.ChatPath, "{}", func() {
-				old.Gate.Cut("default")
-				w.Serve(next, 9)
-				close(more)
-			})
-			if (err == nil && strings.HasSuffix(got, gatetest.LastChunks)) != survives {
-				t.Errorf("server survives demotion %v: %v after %s", survives, err, got)
+		w := gatetest.NewWorld(t)
+		old := w.Add("n1", gatetest.NewHalfway(t, 15), func(c *proxy.Config) { c.Instances[0].SurvivesDemotion = true })
+		w.Add("n2", gatetest.NewHalfway(t, 0))
+		entry := w.Add("n3", nil, func(c *proxy.Config) {
+			c.Resume = resume.Always
+			c.Fallback = &proxy.Fallback{Targets: []string{proxy.FallbackStandby}}
+		})
+		w.Serve(old, 7)
+		w.SetStandbys("n2")
+
+		request := gatetest.Completion(gatetest.ChatPath, "")
+		got, err := gatetest.Interrupted(t, entry, gatetest.ChatPath, request, func() {
+			old.Hold(0, false)
+			if err := old.Gate.Drained(t.Context(), "default"); err != nil {
+				t.Error(err)
 			}
+		})
+		if err != nil || !strings.Contains(got, ": X-Ha-Fallback: standby\n") || !strings.HasSuffix(got, "[DONE]\n\n") {
+			t.Errorf("%v after %s", err, got)
 		}
 	})
 }

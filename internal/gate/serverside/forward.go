@@ -96,12 +96,7 @@ func (g *Gate) kindFor(request *exchange.Exchange, server *Server) (attempts.Kin
 	}
 
 	if sender.Epoch == 0 {
-		var ready bool
-		if sender.AsFallback {
-			ready = server.AcceptsFallback()
-		} else {
-			ready = server != nil && server.Ready()
-		}
+		ready := server.AcceptsUnleased(sender.AsFallback)
 		return attempts.Unleased, protocol.UnavailableIf(!ready, "the model server of node "+g.cfg.Node+" is not ready")
 	}
 

@@ -155,8 +155,7 @@ func (s *Server) canYield(running []*exchange.Attempt, now time.Time) bool {
 		if attempt.Kind() != attempts.Leased || attempt.Request.Info.SkipsEngine {
 			continue
 		}
-		survives := attempt.Request.MayDetach() || movesWithLease(attempt)
-		if attempt == large || !survives {
+		if attempt == large || !movesWithLease(attempt) {
 			return false
 		}
 		heldUp = heldUp || waitOf(attempt, now) >= heldUpAfter

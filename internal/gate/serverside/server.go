@@ -194,12 +194,17 @@ func (s *Server) leaseEpoch() uint64 {
 	return 0
 }
 
-// AcceptsFallback reports whether the server can take a request without a lease. s may be nil.
-func (s *Server) AcceptsFallback() bool {
-	if s == nil || !s.Ready() {
-		return false
+// AcceptsUnleased reports whether the server can take a request without a lease. s may be nil.
+func (s *Server) AcceptsUnleased(asFallback bool) bool {
+	if asFallback {
+		return s.AcceptsFallback()
 	}
-	return s.Available == nil || s.Available()
+	return s != nil && s.Ready()
+}
+
+// AcceptsFallback reports whether it can take one in place of the primary. s may be nil.
+func (s *Server) AcceptsFallback() bool {
+	return s != nil && s.Ready() && (s.Available == nil || s.Available())
 }
 
 // demoting reports whether a demotion that would end the server's requests is in progress.
