@@ -12,7 +12,10 @@ import (
 //
 // If a request had "Expect: 100-continue", net/http takes the body's lock before it sends the headers,
 // only to decide whether to close the connection. A pending Read holds that lock, so a client that
-// waits for the response would wait forever. No API avoids that, so this clears net/http's own field.
+// waits for the response would wait forever. So this clears net/http's own field.
+//
+// No public API does that. EnableFullDuplex does not skip the lock, and a read deadline cancels the
+// request, which ends a two-way stream. If Go renames the field, the proxy's TestStream_BothWays hangs.
 func ForgetExpect(w http.ResponseWriter) {
 	for {
 		wrapper, isWrapped := w.(interface{ Unwrap() http.ResponseWriter })

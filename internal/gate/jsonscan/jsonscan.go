@@ -2,6 +2,10 @@
 
 // Package jsonscan checks JSON before a recursive parser sees it, and finds the top-level fields of
 // a document that arrives in parts. It uses no recursion, and constant memory.
+//
+// encoding/json/jsontext cannot take its place. That stops at NaN and Infinity, which Python servers
+// accept, so the gate would miss a model that follows one. It keeps each string whole in memory, such
+// as an image. And it takes about five times as long to find the fields of a long request.
 package jsonscan
 
 import (

@@ -74,6 +74,19 @@ func FuzzScanner(f *testing.F) {
 	})
 }
 
+// Python's parser accepts these values, so a server acts on the fields after them.
+func TestScanner_ReadsPastNumbersThatAreNotJSON(t *testing.T) {
+	var got []string
+	s := Scanner{OnField: func(f Field) error {
+		got = append(got, fmt.Sprintf("%s=%s", f.Name, f.Value))
+		return nil
+	}}
+	err := s.Scan([]byte(`{"a":NaN,"b":[-Infinity],"model":"m"}`))
+	if want := []string{`"a"=NaN`, `"b"=[-Infinity]`, `"model"="m"`}; err != nil || !slices.Equal(got, want) {
+		t.Errorf("got %q, %v, want %q", got, err, want)
+	}
+}
+
 func TestSkipNumbers_StopsBeforeEachDelimiter(t *testing.T) {
 	const numbers = "-0.125, 1024,\n\t33.5, 7, 6.000001"
 	if got := skipNumbers([]byte(numbers)); got != len(numbers)/8*8 {
