@@ -63,10 +63,10 @@ func TestCanary_Errors(t *testing.T) {
 	})
 
 	t.Run("a server without counters gets no longer", func(t *testing.T) {
-		w := chatting(t)
+		w := newWorld(t, Config{Limits: Limits{Blind: true}.WithDefaults()})
+		w.readErr = preset.ErrUnsupported
+		w.run(time.Minute, nil)
 		w.result = errBroken
-		w.seen.BadAnswers = suspiciousRun
-		w.seen.LastFailed = true
 		w.becomes(restarted, 30*second, 41*second, nil)
 	})
 	t.Run("a client's success ends them", func(t *testing.T) {
