@@ -292,5 +292,6 @@ bench-compare: ## this tree's nodes beside those of REF, by benchstat; REPETITIO
 
 include deploy/packages/release.mk
 include testcluster/clients/clients.mk
+include testcluster/gpu/gpu.mk
 include testcluster/scripted/scripted.mk
 include testcluster/workloads/workloads.mk

@@ -80,6 +80,6 @@ test-health: $(if $(FASTAPI_PYTHON),,bin/fastapi/.installed) ## real servers wit
 			-ollama "$$ollama" -llama-server "$$llama" -weights "$$weights" -overload $(OVERLOAD) \
 			-fastapi-python '$(abspath $(or $(FASTAPI_PYTHON),bin/fastapi/bin/python))'
 
-lint-scripted: ## ruff, mypy and shellcheck on the scripted vLLM and SGLang, and on the workloads
-	@python=$$(python/scripts/environment.sh) && for dir in $(SCRIPTED) $(WORKLOADS); do (cd $$dir && shellcheck ./*.sh && \
+lint-scripted: ## ruff, mypy and shellcheck on the scripted vLLM and SGLang, the workloads and the GPU test
+	@python=$$(python/scripts/environment.sh) && for dir in $(SCRIPTED) $(WORKLOADS) $(GPU_TEST); do (cd $$dir && find . -name '*.sh' -exec shellcheck {} + && \
 		"$$python" -m ruff check -q --no-cache && "$$python" -m ruff format -q --no-cache --diff && "$$python" -m mypy --cache-dir $(TOOLS)/mypy-cache) || exit; done
