@@ -20,7 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/hastate/hastate/internal/hanode/config"
-	"github.com/hastate/hastate/internal/hanode/reloader"
+	"github.com/hastate/hastate/internal/reload/reloader"
 	"github.com/hastate/hastate/node"
 )
 

@@ -22,8 +22,8 @@ import (
 	"github.com/hastate/hastate/internal/base/build"
 	"github.com/hastate/hastate/internal/engine/child"
 	"github.com/hastate/hastate/internal/hanode/console"
-	"github.com/hastate/hastate/internal/hanode/reloader"
 	"github.com/hastate/hastate/internal/reload"
+	"github.com/hastate/hastate/internal/reload/reloader"
 	"github.com/hastate/hastate/internal/security/confine"
 )
 

@@ -16,7 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/hastate/hastate/internal/api/appgate"
-	"github.com/hastate/hastate/internal/hanode/reloader"
+	"github.com/hastate/hastate/internal/reload/reloader"
 )
 
 func newReloadCommand() *cobra.Command {

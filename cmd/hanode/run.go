@@ -18,7 +18,7 @@ import (
 
 	"github.com/hastate/hastate/internal/base/priority"
 	"github.com/hastate/hastate/internal/hanode/config"
-	"github.com/hastate/hastate/internal/hanode/reloader"
+	"github.com/hastate/hastate/internal/reload/reloader"
 	"github.com/hastate/hastate/internal/security/confine"
 	"github.com/hastate/hastate/node"
 )

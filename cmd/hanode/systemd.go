@@ -17,7 +17,7 @@ import (
 	"github.com/prometheus/procfs"
 
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/hanode/reloader"
+	"github.com/hastate/hastate/internal/reload/reloader"
 )
 
 // notifyReady tells systemd, if it started this process with Type=notify, that the node has opened

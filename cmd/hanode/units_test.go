@@ -15,7 +15,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/engine/child"
 	"github.com/hastate/hastate/internal/hanode/config"
-	"github.com/hastate/hastate/internal/hanode/reloader"
+	"github.com/hastate/hastate/internal/reload/reloader"
 )
 
 func TestUnits_ReloadAndOutlastTheLongestStop(t *testing.T) {

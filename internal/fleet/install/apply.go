@@ -28,8 +28,8 @@ import (
 	"github.com/hastate/hastate/internal/fleet/provision"
 	"github.com/hastate/hastate/internal/hanode/config"
 	"github.com/hastate/hastate/internal/hanode/console"
-	"github.com/hastate/hastate/internal/hanode/reloader"
 	"github.com/hastate/hastate/internal/reload"
+	"github.com/hastate/hastate/internal/reload/reloader"
 )
 
 const (

@@ -21,8 +21,8 @@ import (
 
 	"github.com/hastate/hastate/internal/base/fsutil"
 	"github.com/hastate/hastate/internal/hanode/config"
-	"github.com/hastate/hastate/internal/hanode/reloader"
 	"github.com/hastate/hastate/internal/reload"
+	"github.com/hastate/hastate/internal/reload/reloader"
 )
 
 const (

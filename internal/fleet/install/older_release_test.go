@@ -14,8 +14,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hastate/hastate/internal/hanode/reloader"
 	"github.com/hastate/hastate/internal/reload"
+	"github.com/hastate/hastate/internal/reload/reloader"
 	"github.com/hastate/hastate/internal/state/feature"
 )
 
