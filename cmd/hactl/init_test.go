@@ -182,7 +182,7 @@ func TestInit_Refused(t *testing.T) {
 		"--hosts W.test":                    "twice",
 		"--hosts ca":                        "reserved",
 		"c.test":                            "commas",
-		"--preset exec":                     "use one of",
+		"--preset none":                     "use one of",
 		"--preset openai":                   "--target",
 		"-- server --port 8443":             "port",
 		"--vip llm.test":                    "--vip",

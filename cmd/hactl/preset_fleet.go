@@ -26,9 +26,6 @@ const (
 
 // fleetLines prints what makes a tested server a model in fleet.yaml.
 func fleetLines(ctx context.Context, t table, presetName string, cfg preset.Config) {
-	if presetName == "exec" { // a fleet needs a port
-		return
-	}
 	lines := []string{"preset: " + presetName, "command: " + exampleCommand(presetName)}
 	switch {
 	case presetName == "http":

@@ -54,7 +54,7 @@ func TestResolveFence(t *testing.T) {
 
 // A new preset must be classified: it gets the gate by default unless it is listed here.
 func TestResolveFence_EveryPreset(t *testing.T) {
-	generic := []string{"grpc-health", "http", "tcp", "exec"}
+	generic := []string{"grpc-health", "http", "tcp"}
 	for _, kind := range preset.Names() {
 		got := Config{Kind: kind, Target: "127.0.0.1:8000"}.ResolveFence("127.0.0.1:8000")
 		if (got == FenceKill) != slices.Contains(generic, kind) {

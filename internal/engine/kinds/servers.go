@@ -304,7 +304,6 @@ var table = []Kind{
 	{Name: "grpc-health", Generic: true},
 	{Name: "http", Generic: true},
 	{Name: "tcp", Generic: true},
-	{Name: "exec", Generic: true},
 }
 
 // All returns every row.
@@ -361,9 +360,6 @@ func ByOwner(owner string) string {
 // still to be detected. A base URL loses the /v1 that OpenAI clients are configured with. For
 // servers without that API, /v1 can only be a proxy's path prefix.
 func Target(kind, text string) string {
-	if kind == "exec" { // the target is a command
-		return text
-	}
 	text = input.Address(text)
 	if kind != "" && !Of(kind).OpenAI {
 		return text

@@ -29,7 +29,6 @@ func TestTarget(t *testing.T) {
 		{"triton", "http://h/v1", "http://h/v1"},
 		{"http", "http://h/v1/", "http://h/v1/"},
 		{"tcp", "h:8000/", "h:8000"},
-		{"exec", "test -d /run/", "test -d /run/"},
 	} {
 		if got := Target(c.kind, c.text); got != c.want {
 			t.Errorf("Target(%q, %q) = %q, want %q", c.kind, c.text, got, c.want)

@@ -602,9 +602,6 @@ func TestProbePatiently(t *testing.T) {
 
 func TestProbeOfNothing(t *testing.T) {
 	for _, name := range Names() {
-		if name == "exec" {
-			continue
-		}
 		t.Run(name, func(t *testing.T) {
 			target := closedPort
 			if name != "tcp" && name != "grpc-health" {

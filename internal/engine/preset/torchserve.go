@@ -25,8 +25,7 @@ import (
 //     unless metrics_mode=prometheus. They are not used.
 //   - Models are managed on another port, with a token, and are found by the URL of an archive:
 //     this is left to people.
-//   - A prediction has no common form, so there is no canary. Use preset exec with a script that
-//     asks one.
+//   - A prediction has no common form, so there is no canary.
 var _ = register(&Preset{
 	Name:     "torchserve",
 	About:    "PyTorch's TorchServe (unmaintained)",
@@ -42,7 +41,7 @@ var _ = register(&Preset{
 	},
 	Traps: []string{
 		"/ping counts workers and does not detect a hung one: " +
-			"use preset exec with a script that requests a prediction.",
+			"use preset http with a canary that requests a prediction.",
 		"A worker that hangs on a request is killed by TorchServe itself after default_response_timeout, 120 s.",
 		"/ping reports a dead worker only after restarts have failed for 5 minutes: " +
 			"maxRetryTimeoutInSec in the model's configuration.",

@@ -173,7 +173,7 @@ func TestNoAnswer(t *testing.T) {
 	t.Parallel()
 	url := serve(t, &fake{missing: hangs})
 	for _, name := range Names() {
-		if name == "exec" || name == "tcp" {
+		if name == "tcp" {
 			continue
 		}
 		t.Run(name, func(t *testing.T) {
@@ -240,7 +240,6 @@ func TestWrongConfiguration(t *testing.T) {
 		{"vllm", Config{Target: "http://h:1", Timeout: -1}, hastate.ErrInvalid, "negative"},
 		{"tcp", Config{Target: "http://h:1"}, hastate.ErrInvalid, "host:port"},
 		{"grpc-health", Config{Target: "h"}, hastate.ErrInvalid, "host:port"},
-		{"exec", Config{Target: " "}, hastate.ErrInvalid, "specify a command"},
 	} {
 		s, err := Open(c.preset, c.cfg)
 		if s != nil || !errors.Is(err, c.err) || !strings.Contains(err.Error(), c.text) {
@@ -262,7 +261,7 @@ func TestPresetsTellTheTruth(t *testing.T) {
 		}
 		target := url
 		switch name {
-		case "tcp", "grpc-health", "exec":
+		case "tcp", "grpc-health":
 			target = strings.TrimPrefix(url, "http://")
 		}
 		s := open(t, name, Config{Target: target})

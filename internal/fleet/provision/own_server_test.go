@@ -67,7 +67,7 @@ func TestOwnServer_Configuration(t *testing.T) {
 func TestOwnServer_Errors(t *testing.T) {
 	for model, want := range map[string]string{
 		`command: app`:                             `list its paths instead`,
-		`preset: exec, command: app`:               `models.m.preset: it is "exec"`,
+		`preset: none, command: app`:               `models.m.preset: it is "none"`,
 		`preset: http, command: app`:               "put {port} into its command",
 		`health: up, command: "app {port}"`:        `models.m.health: write "up" as a path`,
 		`preset: vllm, health: /up`:                "models.m.health: preset vllm has its own health check",

@@ -100,9 +100,6 @@ func withoutSecrets(o Options) (*yaml.Node, error) {
 		in := &o.Instances[i]
 		in.Promote = hideArguments(in.Promote)
 		in.Demote = hideArguments(in.Demote)
-		if in.Kind == "exec" {
-			in.Target = redacted
-		}
 	}
 	var root yaml.Node
 	if err := root.Encode(o); err != nil {

@@ -21,7 +21,7 @@ func TestForBugReport_HasNoSecretsAndChangesNothing(t *testing.T) {
 	o.Backup.To = url
 	o.Restore.From = url
 	o.Instances = []Instance{
-		{Kind: "exec", Target: "check s3cret", Promote: []string{"up", "s3cret"}, Demote: []string{"down", "s3cret"}},
+		{Kind: "tcp", Promote: []string{"up", "s3cret"}, Demote: []string{"down", "s3cret"}},
 		{Kind: "http", Target: url, Metrics: url, Canary: Canary{Path: "/predict?key=s3cret", Body: "s3cret"}},
 	}
 	text, err := ForBugReport(o)
