@@ -42,7 +42,6 @@ func (c *Client) discover() {
 }
 
 // setVoters learns the voters' addresses, and forgets the other learned ones that are not in use.
-// A node older than 0.8.0 names none.
 func (p *pool) setVoters(addresses []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

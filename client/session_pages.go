@@ -9,8 +9,6 @@ import (
 	"unicode/utf8"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -163,9 +161,6 @@ func pages[P page](
 				got, err = ask(ctx, pb.NewSessionServiceClient(cc), token)
 				return err
 			})
-			if status.Code(err) == codes.Unimplemented {
-				err = fmt.Errorf("no endpoint has this call: upgrade the nodes to this release: %w", err)
-			}
 			if err != nil {
 				yield(none, err)
 				return

@@ -11,8 +11,6 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -78,9 +76,6 @@ func (s *Sessions) WatchWith(ctx context.Context, o WatchOptions, on func(Sessio
 	if err := checkPrefix(o.Prefix); err != nil {
 		return err
 	}
-	if o.KeysOnly {
-		on = withoutValues(on)
-	}
 	ctx, cancel := s.c.bind(ctx)
 	defer cancel()
 	w := newSessionWatch(s.group, o)
@@ -93,17 +88,6 @@ func (s *Sessions) WatchWith(ctx context.Context, o WatchOptions, on func(Sessio
 		return fmt.Errorf("watch sessions of group %q: %w", s.group, err)
 	}
 	return nil
-}
-
-// withoutValues removes the values that a node sends if it ignores keys_only.
-func withoutValues(on func(SessionChange) error) func(SessionChange) error {
-	return func(c SessionChange) error {
-		if len(c.Event.GetSession().GetValue()) > 0 {
-			c.Event = proto.CloneOf(c.Event) // other watches may share it
-			c.Event.Session.Value = nil
-		}
-		return on(c)
-	}
 }
 
 func checkPrefix(prefix string) error {

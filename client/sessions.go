@@ -129,12 +129,6 @@ func (s *Sessions) GetFrom(ctx context.Context, id string, offset uint64, level 
 	if err != nil {
 		return nil, fmt.Errorf("get session %s/%s: %w", s.group, id, err)
 	}
-	// A node may ignore the offset.
-	if base := session.GetBaseOffset(); session != nil && offset > base {
-		skip := min(offset-base, uint64(len(session.GetValue())))
-		session.Value = session.GetValue()[skip:]
-		session.BaseOffset += skip
-	}
 	return session, nil
 }
 

@@ -117,7 +117,10 @@ func (n *fakeNode) Get(_ context.Context, req *pb.GetRequest) (*pb.GetResponse, 
 	if !ok {
 		return nil, n.trouble("missing")
 	}
-	return &pb.GetResponse{Header: n.header(), Session: proto.CloneOf(s)}, nil
+	tail := proto.CloneOf(s)
+	tail.BaseOffset = min(req.GetOffset(), uint64(len(s.GetValue())))
+	tail.Value = tail.GetValue()[tail.GetBaseOffset():]
+	return &pb.GetResponse{Header: n.header(), Session: tail}, nil
 }
 
 func (n *fakeNode) List(_ context.Context, req *pb.ListRequest) (*pb.ListResponse, error) {
@@ -194,13 +197,17 @@ func (n *fakeNode) SharedWatch(stream grpc.BidiStreamingServer[pb.SharedWatchReq
 		return err
 	}
 	ids := []uint64{req.GetBegin()[0].GetId()}
+	value := []byte("xyz")
+	if req.GetBegin()[0].GetWatch().GetKeysOnly() {
+		value = nil
+	}
 	err = stream.Send(&pb.SharedWatchResponse{Header: n.header(), Notices: []*pb.SharedWatchNotice{
 		{
 			Ids:      ids,
 			Revision: 71,
 			Event: &pb.SessionEvent{
 				Revision: 71,
-				Session:  &pb.Session{Group: "chat", Id: "a", Owner: "n1", Value: []byte("xyz"), Revision: 71},
+				Session:  &pb.Session{Group: "chat", Id: "a", Owner: "n1", Value: value, Revision: 71},
 			},
 		},
 		{

@@ -5,7 +5,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -13,7 +12,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/base/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -88,12 +86,6 @@ is 0 only when all members have finished. Backups are not changed. The default t
 func (s *sessionNoun) purge(cmd *cobra.Command, req *pb.PurgeSessionsRequest, wait bool) error {
 	resp, err := call(s.app, cmd, client.Once, purgeTimeout,
 		unary(pb.NewErasureServiceClient, pb.ErasureServiceClient.PurgeSessions, req))
-	if errors.Is(err, hastate.ErrInvalid) && len(req.GetSelector()) == 0 {
-		return adviceError{
-			fmt.Errorf("purge sessions: %w", err),
-			"nothing was deleted. A node older than 0.8.0 takes exactly one selector: name a newer one in --endpoints",
-		}
-	}
 	if err != nil {
 		return fmt.Errorf("purge sessions: %w", err)
 	}

@@ -16,7 +16,6 @@ import (
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/observe/describe"
 	"github.com/hastate/hastate/internal/observe/headline"
-	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -61,19 +60,12 @@ func (a *app) fullStatus(cmd *cobra.Command) (*pb.StatusResponse, error) {
 	if err != nil {
 		return nil, err
 	}
-	// An older node does not report its problems with codes, so the cluster would seem healthy.
-	if len(resp.GetProblems()) > 0 && len(resp.GetProblemDetails()) == 0 {
-		id := resp.GetHeader().GetNodeId()
-		if err := feature.CheckNode(id, resp.GetFeatureLevels().GetMembers()[id]); err != nil {
-			return nil, err
-		}
-	}
 	for _, p := range a.mixedClusters(cmd.Context(), silentAfter) {
 		resp.Problems = slices.Insert(resp.Problems, 0, p.String())
 		resp.ProblemDetails = slices.Insert(resp.ProblemDetails, 0, p.Proto())
 		resp.Headline = nil
 	}
-	if resp.GetHeadline() == nil { // also if the node is of the last release
+	if resp.GetHeadline() == nil {
 		resp.Headline = headline.Of(resp)
 	}
 	return resp, nil

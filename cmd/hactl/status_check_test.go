@@ -10,7 +10,6 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/hastate/hastate/internal/state/feature"
 	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -33,25 +32,6 @@ func servePaused(t *testing.T, statuses int32) (endpoint string) {
 		return reply, err
 	}
 	return newFakeNode().serve(t, grpc.UnaryInterceptor(edit))
-}
-
-func TestStatus_RefusesANodeThatHasNoProblemCodes(t *testing.T) {
-	t.Parallel()
-	for level, want := range map[uint32]string{feature.Level3: feature.ErrOlderPeer.Error(), feature.Baseline: ""} {
-		edit := func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
-			reply, err := handle(ctx, req)
-			if st, ok := reply.(*pb.StatusResponse); ok {
-				st.ProblemDetails = nil
-				st.FeatureLevels = &pb.FeatureLevels{Members: map[string]uint32{"n1": level}}
-			}
-			return reply, err
-		}
-		endpoint := newFakeNode().serve(t, grpc.UnaryInterceptor(edit))
-		code, _, stderr := runHere(t, nil, "status", "--check", "--endpoints", endpoint)
-		if (code == exitOK) != (want == "") || !strings.Contains(stderr, want) {
-			t.Errorf("level %d: exit code %d, %s", level, code, stderr)
-		}
-	}
 }
 
 func TestStatus_Check(t *testing.T) {

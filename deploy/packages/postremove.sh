@@ -1,26 +1,7 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
 # On a purge, removes the files that `hanode install` wrote, unless they have changed since, and lists what stays.
-# On a rollback, gives the nodes their secret files back.
 keepalived=/etc/keepalived/keepalived.conf units=/etc/systemd/system manifest=/etc/hanode/.installed
-
-# The next package's files are in place by now. If its unit passes no secrets, its nodes read them themselves.
-next_unit=/usr/lib/systemd/system/hanode.service keys=/etc/hanode/client-keys
-if [ -f $manifest ] && [ -f $next_unit ] && ! grep -q '\.secrets\.env' $next_unit; then
-  # An edit may have removed a key, which must not return. The older release refuses such a file.
-  if [ -f /etc/hanode/.client-keys ] && grep -qxF "$(sha256sum $keys)" $manifest; then
-    chgrp hanode /etc/hanode/.client-keys && chmod 640 /etc/hanode/.client-keys && mv /etc/hanode/.client-keys $keys
-    sed -i "s|^[0-9a-f]*  $keys\$|$(sha256sum $keys)|; \\|/\\.client-keys\$|d" $manifest
-  fi
-  rm -f /etc/hanode/.secrets.env /etc/hanode/*/.secrets.env
-  sed -i '\|/\.secrets\.env$|d' $manifest
-  while read -r _ path; do
-    case $path in
-    /etc/hanode/.client-keys) ;;
-    /etc/hanode/*) [ ! -f "$path" ] || { chgrp hanode "$path" && chmod 640 "$path"; } ;;
-    esac
-  done <$manifest
-fi
 
 if [ "$1" = purge ]; then
   [ ! -f $manifest ] || while read -r sum path; do

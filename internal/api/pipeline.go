@@ -164,7 +164,7 @@ func (p *pipeline) propose(item *pb.PipelineItem, size int) {
 	cmd := sessionCommand(item.GetRequest(), item.GetOps())
 	p.s.cfg.Proposer.ProposeAsync(cmd, func(res *pb.Result, err error) {
 		if err = first(err, hastate.FromResult(res, group, epoch)); err != nil {
-			p.answer(id, size, nil, nameLevel(err, cmd, p.s.cfg.State.FeatureLevel), res.GetKept())
+			p.answer(id, size, nil, err, res.GetKept())
 			return
 		}
 		results, err := sessionResults(res, n)

@@ -225,13 +225,10 @@ func (s *Services) read(ctx context.Context, level pb.ReadLevel) (local *freshne
 // propose applies a command and turns a refusal into an error.
 func (s *Services) propose(ctx context.Context, cmd *pb.Command, group string, epoch uint64) (*pb.Result, error) {
 	res, err := s.cfg.Proposer.Propose(ctx, cmd)
-	if err == nil {
-		err = hastate.FromResult(res, group, epoch)
-	}
 	if err != nil {
-		return res, nameLevel(err, cmd, s.cfg.State.FeatureLevel)
+		return res, err
 	}
-	return res, nil
+	return res, hastate.FromResult(res, group, epoch)
 }
 
 // proposeAndWait is propose for callers that then read the local state. That the

@@ -23,7 +23,7 @@ import (
 
 // All nodes and model servers of a host run as the user hanode, so that user must be able to read
 // no secret of the fleet file. The gates get hashes of the client keys. Only root can read the
-// other secrets, and systemd passes each node its own. For a rollback, postremove.sh undoes this.
+// other secrets, and systemd passes each node its own.
 
 var (
 	gateKeysPath  = filepath.Join(configDir, provision.GateKeysFile)

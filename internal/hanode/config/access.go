@@ -17,7 +17,6 @@ import (
 )
 
 // ValidateAccess refuses the settings that would give others the model or the cluster's data by accident.
-// deploy/packages/preinstall.sh refuses an upgrade for the same reasons.
 func (o Options) ValidateAccess() error {
 	return errors.Join(o.Gate.validateKeys(), o.Backup.validateEncryption())
 }

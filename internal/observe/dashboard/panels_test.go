@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/hastate/hastate/internal/observe/headline"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -30,6 +31,12 @@ func shows(t *testing.T, name string, data any, texts ...string) {
 			t.Errorf("%q is not in: %s", text, visible)
 		}
 	}
+}
+
+// viewOf returns the view of a status, with the headline that a node adds.
+func viewOf(st *pb.StatusResponse) statusView {
+	st.Headline = headline.Of(st)
+	return newStatusView(st)
 }
 
 func TestStatusPanel(t *testing.T) {
@@ -69,7 +76,7 @@ func TestStatusPanel(t *testing.T) {
 			Standbys: []*pb.Standbys{{Group: "chat", EligibleNodes: []string{"n1"}}},
 		}
 		change(st)
-		shows(t, "status", newStatusView(st), strings.Split(want, "|")...)
+		shows(t, "status", viewOf(st), strings.Split(want, "|")...)
 	}
 }
 
@@ -87,7 +94,7 @@ func TestStatusPanel_CollapsesWhatIsHealthy(t *testing.T) {
 		st.Gates = append(st.Gates, &pb.GateStatus{NodeId: id, Traffic: &pb.GateTraffic{Groups: []*pb.GroupLoad{load}}})
 		st.AppGates = append(st.AppGates, &pb.AppGateStatus{Name: id})
 	}
-	shows(t, "status", newStatusView(st), "n7 n7 standby 0 0 - - - Healthy servers: 19",
+	shows(t, "status", viewOf(st), "n7 n7 standby 0 0 - - - Healthy servers: 19",
 		"Application gates without errors: 20")
 }
 
@@ -178,7 +185,7 @@ func TestStatus_NotWellWhenStaleOrFailing(t *testing.T) {
 		},
 	} {
 		var html strings.Builder
-		err := templates.ExecuteTemplate(&html, "status", newStatusView(st))
+		err := templates.ExecuteTemplate(&html, "status", viewOf(st))
 		for part := range strings.SplitSeq(want, "|") {
 			if err != nil || !strings.Contains(html.String(), part) || strings.Contains(html.String(), "All is well") {
 				t.Errorf("want %q, got %v: %s", part, err, &html)
@@ -222,7 +229,7 @@ func TestStatusPanel_Fleet(t *testing.T) {
 	shows(
 		t,
 		"status",
-		newStatusView(st),
+		viewOf(st),
 		"2 of 2 serving, 6 waiting at gates",
 		"a gpu0 serving 4 2 75% 3h 2 primary Crashed 3 h ago",
 		"exit code 1 b gpu0 serving 4 2 25% - - Switch over",
@@ -244,7 +251,7 @@ func TestStatus_SumsRequests(t *testing.T) {
 	shows(
 		t,
 		"status",
-		newStatusView(st),
+		viewOf(st),
 		"last minute: 14 served (6 saved",
 		"4 failed at a gate, 2 failed by",
 		"n2 no requests",
@@ -261,7 +268,7 @@ func TestStatus_ShowsUnservedRequestsByKey(t *testing.T) {
 		Gates:    []*pb.GateStatus{{Traffic: traffic}},
 		AppGates: []*pb.AppGateStatus{{Traffic: traffic}},
 	}
-	shows(t, "status", newStatusView(st), "last minute: 0 served, 6 refused, 2 abandoned by the client.",
+	shows(t, "status", viewOf(st), "last minute: 0 served, 6 refused, 2 abandoned by the client.",
 		"no valid key 0 served, 6 refused (bad_key) shop 0 served, 2 abandoned (waiting)")
 }
 

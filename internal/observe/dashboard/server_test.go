@@ -19,6 +19,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/observe/headline"
 	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -65,6 +66,7 @@ func (n *fakeNode) report(id, cluster, leader string, members ...*fakeNode) {
 	for i, m := range members {
 		st.Members = append(st.Members, &pb.Member{NodeId: fmt.Sprint("n", i+1), Address: m.address})
 	}
+	st.Headline = headline.Of(st)
 	n.status.Store(st)
 }
 

@@ -6,8 +6,6 @@ import (
 	"context"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/hastate/hastate/internal/observe/describe"
 	"github.com/hastate/hastate/internal/observe/headline"
 	"github.com/hastate/hastate/internal/security/auth"
@@ -126,10 +124,6 @@ func (s *Server) status(ctx context.Context, _ string) (any, error) {
 }
 
 func newStatusView(st *pb.StatusResponse) statusView {
-	if st.GetHeadline() == nil { // the node is of the last release
-		st = proto.CloneOf(st) // other panels read it
-		st.Headline = headline.Of(st)
-	}
 	v := statusView{StatusResponse: st, ClientGates: st.GetGates()}
 	v.ListedAppGates, v.HealthyAppGates = describe.SplitAppGates(st.GetAppGates())
 	if describe.IsFleet(st) {

@@ -109,7 +109,6 @@ spec:
         - name: HANODE_BOOTSTRAP_EXPECT
           valueFrom: {configMapKeyRef: {name: {{ $name }}, key: bootstrap-expect}}
         - {name: HACTL_CONFIG, value: /etc/hanode/config/hactl.yaml}
-        {{- /* These two are variables, which the image of the previous release ignores. */}}
         {{- if .Values.service.open }}
         - {name: HANODE_GATE_OPEN, value: "true"}
         {{- end }}

@@ -19,10 +19,6 @@ fi
 version=$(files/usr/bin/hanode version)
 printf '\nversion %s\n' "$version"
 
-# An older release reads no hashed keys. The installed package gives it the plain ones when it goes.
-if [ -e "$CONFIG_DIR/.client-keys" ]; then
-  export HANODE_GATE_API_KEYS_FILE="$CONFIG_DIR/.client-keys"
-fi
 for config in "$CONFIG_DIR/hanode.yaml" "$CONFIG_DIR"/*/hanode.yaml; do
   # What the installed binary refuses too is not the package's fault.
   if ! files/usr/bin/hanode config check -c "$config" >log 2>&1 && hanode config check -c "$config" >/dev/null 2>&1; then
