@@ -10,7 +10,7 @@ BUF_VERSION := v1.66.0
 APIDIFF_VERSION := v0.0.0-20261211212107-2c960c75c82f
 GOVULNCHECK_VERSION := v1.11.0
 # The commit of the last release.
-LAST_RELEASE := d5ded299
+LAST_RELEASE := 7eb79ba4
 VERSION := $(shell cat internal/base/build/VERSION)
 SEED ?=
 

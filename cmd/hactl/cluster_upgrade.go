@@ -20,8 +20,9 @@ func (a *app) clusterCmd() *cobra.Command {
 		Long: `Raise the cluster's feature level to the highest that its nodes support. Every
 member, voter or replica, must be upgraded.
 
-A new cluster starts at level 5. An upgraded one stays at level 4, so that it can
-roll back to 0.7.0, until you run this command. It says which member is in the way.
+A cluster raises itself to the highest level of the last release, so that it can
+still roll back. Any level above that needs this command, which says which member
+is in the way.
 
 The level cannot be lowered: releases that lack it cannot join the cluster or open
 its data directories. Running the command again changes nothing.`,

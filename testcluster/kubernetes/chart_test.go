@@ -202,7 +202,7 @@ func TestChart_Values(t *testing.T) {
 			map[string]any{server + "readinessProbe.httpGet.path": "/readyz?budget=true"},
 		},
 		"image of the last release": {
-			"--set image.tag=0.7.0",
+			"--set image.tag=0.8.0",
 			map[string]any{"Deployment/llm-updater kind": "Deployment"},
 		},
 		"separate backup credentials": {
@@ -341,7 +341,7 @@ func TestChart_BadValues(t *testing.T) {
 		"replicas=2,witness.enabled=true,updater.enabled=false": "a witness needs the updater",
 		"models.size=1Gi,models.existingClaim=a":                "only one of",
 		"backup.s3.credentialsForBackupsOnly=true":              "needs backup.s3.credentialsSecretName",
-		"image.tag=0.6.0":                                            "older than 0.7.0",
+		"image.tag=0.7.0":                                            "older than 0.8.0",
 		"service.apiKeysSecretName=":                                 "--set service.open=true",
 		"backup.enabled=true,backup.s3.url=s3://b":                   "--set backup.unencrypted=true",
 		"server.env[0].name=OLLAMA_HOST,server.env[0].value=0.0.0.0": "--set server.allowExposed=true",

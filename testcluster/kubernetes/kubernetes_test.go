@@ -68,7 +68,7 @@ func TestKubernetes(t *testing.T) {
 const backupClaim = `{"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "backups"},
   "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}}`
 
-// statedChoices are the values that this chart needs besides values.yaml, and the last release does not know.
+// statedChoices are the values that this chart needs besides values.yaml.
 const statedChoices = "service.open=true,backup.unencrypted=true"
 
 func (r *release) install(t *testing.T) {

@@ -28,7 +28,7 @@ deploy/container/context.sh "$WORK/bin" "$WORK/image"
 # The last release, to upgrade from.
 released=$WORK/state/released
 mkdir "$released"
-git archive d5ded299 | tar -x -C "$released"
+git archive 7eb79ba4 | tar -x -C "$released"
 CGO_ENABLED=0 go -C "$released" build -buildvcs=false -o bin/ ./cmd/hanode ./cmd/hactl
 "$released/deploy/container/context.sh" "$released/bin" "$released/image"
 

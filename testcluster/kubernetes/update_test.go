@@ -154,23 +154,19 @@ func (r *release) fromRelease(t *testing.T) {
 	t.Helper()
 	*r = release{}
 	releasedChart := os.Getenv("WORK") + "/state/released/deploy/helm/hastate"
-	r.installChart(t, releasedChart, "--set", "image.repository=localhost/released")
+	r.installChart(t, releasedChart, "--set", "image.repository=localhost/released,"+statedChoices)
 
 	// The chart knows the installed one by this label.
-	run(t, "kubectl", "label", "--overwrite", "statefulset/llm", "app.kubernetes.io/version=0.6.0")
-	_, err := try(t, "", "helm", "upgrade", "llm", chart, "--reuse-values", "--set", statedChoices)
-	if err == nil || !strings.Contains(err.Error(), "older than 0.7.0") {
+	run(t, "kubectl", "label", "--overwrite", "statefulset/llm", "app.kubernetes.io/version=0.7.0")
+	_, err := try(t, "", "helm", "upgrade", "llm", chart, "--reuse-values")
+	if err == nil || !strings.Contains(err.Error(), "older than 0.8.0") {
 		t.Errorf("upgrading an older chart: %v", err)
 	}
 	// Helm must own the label again, or it refuses to change it.
 	run(t, "helm", "upgrade", "llm", releasedChart, "--reuse-values", "--force-conflicts")
-	_, err = try(t, "", "helm", "upgrade", "llm", chart, "--reuse-values")
-	if err == nil || !strings.Contains(err.Error(), "--set service.open=true") {
-		t.Errorf("upgrading without keys: %v", err)
-	}
 
 	r.underLoad(t, func() {
-		upgrade(t, "--set", statedChoices)
+		upgrade(t)
 		r.settled(t, 3)
 		upgrade(t, "--set", "image.repository=localhost/hastate,models.size=1Gi,persistence.size=5Gi")
 		r.settled(t, 3)

@@ -69,7 +69,7 @@ func TestOlderRelease_IsRefused(t *testing.T) {
 	// keep another from restarting.
 	stop(r.hosts...)
 	startWith(hanodePath, n1, n2)
-	awaitStatus(t, "stays at feature level 3, because node n3 is older", n1, n2)
+	awaitStatus(t, "stays at feature level 4, because node n3 is older", n1, n2)
 	eventually(t, "the new version in the record of n1", func() error {
 		logs := n1.node.Tail() + n2.node.Tail()
 		if !regexp.MustCompile(`changed its version.* peer=n1`).MatchString(logs) {
@@ -91,7 +91,7 @@ func TestOlderRelease_IsRefused(t *testing.T) {
 	})
 	stop(n1)
 	startWith(hanodePath, n1)
-	awaitStatus(t, "feature level: 3 (supported: n1=5, n2=5, n3=3)", n1)
+	awaitStatus(t, "feature level: 4 (supported: n1=5, n2=5, n3=4)", n1)
 	stop(n3)
 	startWith(hanodePath, n3)
 	awaitStatus(t, levelLine(feature.Baseline), r.hosts...)
@@ -104,7 +104,7 @@ func TestOlderRelease_IsRefused(t *testing.T) {
 		"--join", n1.grpc,
 	}}))
 	r.install(t, old)
-	reloadNode(t, n1, "too old for a rollback")
+	reloadNode(t, n1, "feature level 5")
 }
 
 func wantRefused(t *testing.T, node *proc.Process) {

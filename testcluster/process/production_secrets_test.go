@@ -44,7 +44,7 @@ func TestProduction_ApplySecrets(t *testing.T) {
 		s.on(1, "rm -f /var/cache/hanode/*.seen")
 		s.await(1, "cat /var/cache/hanode/*.seen", fmt.Sprintf("%s reads: %s.", model, want))
 	}
-	expectSeen("chat", "plantedChat plantedClientKeyOfTheShop plantedOwn plantedServerKey")
+	expectSeen("chat", "plantedChat")
 	load := s.chatLoad()
 
 	s.on(op, "dpkg --force-confold -i /srv/hastate.deb")
@@ -56,7 +56,7 @@ func TestProduction_ApplySecrets(t *testing.T) {
 	}
 	load.proceed()
 
-	// A server is confined from its next start. Its own node's keys must be hidden too.
+	// A server that this release starts cannot read its own node's keys either.
 	s.on(1, "hanode install --restart hanode@chat-1; hanode install --restart hanode@own-1")
 	expectSeen("chat", "plantedChat")
 	expectSeen("own", "plantedOwn")

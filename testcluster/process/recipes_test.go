@@ -97,21 +97,10 @@ func TestRecipesUpgrade(t *testing.T) {
 		"stateful-go-server":     "/notes/ann text=one",
 		"stateful-python-server": "'/notes/ann?text=one' {}",
 	}
-	// That release has no preset for a stateful server, passes it nothing, and gives it no version.
-	inLastRelease := strings.NewReplacer("preset: stateful\n", `preset: grpc
-    single_primary: true
-    env:
-      HASTATE_LISTEN: 127.0.0.1:{port2}
-      HASTATE_ADDRESS: 127.0.0.1:{port}
-      HASTATE_ENDPOINTS: 10.0.0.1:7001,10.0.0.2:7001,10.0.0.3:7001
-      HASTATE_TLS_CA: "{certs}/ca.pem"
-      HASTATE_TLS_CERT: "{certs}/notes.pem"
-      HASTATE_TLS_KEY: "{certs}/notes.key"
-`, "    version: notes:v1\n", "", "/opt/notes/{version}", "/opt/notes/v1")
 	forEachRecipe(t, *previousPackage, func(s *site, name string, r recipe) {
 		const startGate = "hanode gate prod/app-gate\n"
 		install, _, _ := strings.Cut(r.script, startGate)
-		install = strings.ReplaceAll(inLastRelease.Replace(install), "hastate_*_linux_amd64.deb", "/srv/first.deb")
+		install = strings.ReplaceAll(install, "hastate_*_linux_amd64.deb", "/srv/first.deb")
 		script := read(s.t, "testdata/reader.sh") + read(s.t, "testdata/recipes/upgrade_under_load.sh") +
 			install + startGate + "upgrade_under_load " + cmp.Or(requests[name], chat("chat"))
 		recipe{output: []string{"no request of … failed"}}.check(s.t, s.follow(script))

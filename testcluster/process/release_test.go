@@ -27,9 +27,9 @@ type release struct {
 
 var (
 	// lastRelease is the one that a rolling upgrade starts from, and that a rollback returns to.
-	lastRelease = release{"d5ded299", "v0.7.0"}
+	lastRelease = release{"7eb79ba4", "v0.8.0"}
 	// olderRelease is the newest one that is refused.
-	olderRelease = release{"31eb4679", "v0.6.0"}
+	olderRelease = release{"d5ded299", "v0.7.0"}
 )
 
 // buildRelease builds hanode, hactl and testdata/oldclient from the source of the release, and

@@ -270,7 +270,7 @@ func TestReload_UnstreamedRequestsDoNotStartOver(t *testing.T) {
 	}
 }
 
-// TestReload_FromLastRelease reloads each node of a cluster at feature level 1 to this version and
+// TestReload_FromLastRelease reloads each node of a cluster at feature level 4 to this version and
 // back, under load. In each mix of versions, the primary's model server is killed. No request may
 // fail.
 func TestReload_FromLastRelease(t *testing.T) {
@@ -283,7 +283,7 @@ func TestReload_FromLastRelease(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			r := startReloadableWith(t, options{program: old, dirs: level1Dirs(t)}, settings)
-			awaitStatus(t, levelLine(feature.Level1), r.hosts...)
+			awaitStatus(t, levelLine(feature.Level4), r.hosts...)
 			stop, current := r.load(t, 2, 100), r.newBinary(t)
 			reloadTo := func(binary string, h *host) {
 				before := r.server(t, h)

@@ -17,7 +17,7 @@ import (
 )
 
 // TestRollback upgrades a loaded cluster and rolls it back twice: while a lost replica of an older
-// release keeps it at feature level 1, and after it has raised itself.
+// release keeps it at feature level 4, and after it has raised itself.
 func TestRollback(t *testing.T) {
 	older := filepath.Join(buildRelease(t, olderRelease), "hanode")
 	u := startUpgrade(t, "--snapshot-interval", "200ms", "--snapshot-threshold", "50", "--snapshot-trailing", "20")
@@ -27,14 +27,14 @@ func TestRollback(t *testing.T) {
 
 	// Failovers work without the raise, whichever version leads.
 	u.replace(hanodePath, syscall.SIGTERM, n1, n2)
-	awaitStatus(t, "stays at feature level 1, because node n4 is older", n1, n2)
+	awaitStatus(t, "stays at feature level 4, because node n4 is older", n1, n2)
 	u.failOver(n3)
 	u.failOver(n1)
 	u.newHactl(n2, 1, "n4 is unreachable", "cluster", "upgrade", "--yes")
 	archive := filepath.Join(t.TempDir(), "archive.hasnap")
 	u.newHactl(n1, 0, "bytes", "snapshot", "save", archive)
 	u.oldHactl("snapshot", "inspect", archive)
-	u.newHactl(n1, 0, "FEATURE LEVEL  1", "snapshot", "inspect", archive)
+	u.newHactl(n1, 0, "FEATURE LEVEL  4", "snapshot", "inspect", archive)
 	u.awaitSnapshots()
 	u.replace(old, syscall.SIGKILL, n1) // the old binary replays the log of the new one
 
@@ -42,7 +42,7 @@ func TestRollback(t *testing.T) {
 	u.replace(hanodePath, syscall.SIGTERM, n1, n3)
 	u.newHactl(n1, 0, "n4", "member", "remove", "n4", "--yes")
 	awaitStatus(t, levelLine(feature.Baseline), u.hosts...)
-	u.newHactl(n3, 0, "support feature level 5; the cluster is at level 4", "cluster", "upgrade", "--dry-run")
+	u.newHactl(n3, 0, "already at feature level 5", "cluster", "upgrade", "--dry-run")
 	u.failOver(n2)
 	u.awaitSnapshots()
 
@@ -64,7 +64,7 @@ func (u *upgrade) addLostReplica(id, binary string) {
 		"run", "--node-id", id, "--data-dir", u.t.TempDir(), "--listen", at[0], "--http-listen", at[1],
 		"--replica", "--join", u.hosts[0].grpc,
 	}})
-	awaitStatus(u.t, id+"=3", u.hosts...)
+	awaitStatus(u.t, id+"=4", u.hosts...)
 	kill(u.t, replica)
 }
 

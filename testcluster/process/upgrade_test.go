@@ -51,9 +51,6 @@ func TestUpgrade(t *testing.T) {
 		u.awaitVersions(len(u.hosts) - i - 1)
 		awaitStatus(t, levelLine(feature.Baseline), u.hosts...)
 		u.awaitCodes()
-		if i == 0 {
-			u.checkMixedSessionCalls(u.hosts[2])
-		}
 		for _, next := range u.hosts {
 			u.takeOver(next)
 			u.awaitWrites()
@@ -68,10 +65,10 @@ func TestUpgrade(t *testing.T) {
 	}
 	u.checkWrites()
 	u.checkOldHactl()
-	u.raiseToHighest()
 }
 
-// startUpgrade starts a loaded cluster of the last release at feature level 1. It calls t.Parallel.
+// startUpgrade starts a loaded cluster of the last release. That has raised itself from feature level 1
+// to 4, and no further. It calls t.Parallel.
 func startUpgrade(t *testing.T, nodeArgs ...string) *upgrade {
 	u := &upgrade{release: buildRelease(t, lastRelease), gates: map[string]string{}}
 	t.Parallel() // after the build, which would starve the clusters of other tests
@@ -84,7 +81,7 @@ func startUpgrade(t *testing.T, nodeArgs ...string) *upgrade {
 			return append([]string{"--gate-listen", u.gates[id]}, nodeArgs...)
 		},
 	})
-	awaitStatus(t, levelLine(feature.Level1), u.hosts...)
+	awaitStatus(t, levelLine(feature.Level4), u.hosts...)
 	u.oldHactl("group", "set", "default", "--max-failovers", "0")
 	u.writer = start(t, proc.Spec{
 		Name:   "old client",

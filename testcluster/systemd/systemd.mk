@@ -2,7 +2,7 @@
 # The Makefile's targets for the tests on hosts with real systemd. They need root on Debian.
 
 HOST_IMAGE ?= $(TOOLS)/host-image
-PREVIOUS_PACKAGE := $(TOOLS)/hastate-d5ded299.deb
+PREVIOUS_PACKAGE := $(TOOLS)/hastate-7eb79ba4.deb
 PACKAGE = GORELEASER=$(TOOLS)/goreleaser testcluster/systemd/package.sh
 PRODUCTION_TEST = go test -count=1 -tags process -timeout 3h -v ./testcluster/process
 PRODUCTION_ARGS = -args -host-image '$(abspath $(HOST_IMAGE))' -package $(TOOLS)/hastate.deb -previous-package $(PREVIOUS_PACKAGE)

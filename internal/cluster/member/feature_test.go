@@ -52,19 +52,14 @@ func TestFound(t *testing.T) {
 		waits  time.Duration
 	}{
 		"all founders respond": {func(*world) {}, "found c1 level=5 roles=true", 0},
-		"a founder of 0.7.0": {
-			func(w *world) { w.supporting(feature.Level4, "n2") },
-			"found c1 level=4 roles=true",
-			0,
-		},
-		"an existing cluster": {func(w *world) { w.unborn = false }, "", 0},
+		"an existing cluster":  {func(w *world) { w.unborn = false }, "", 0},
 		"a founder without role": {
 			func(w *world) { w.at[addr("n3")].RoleCertificate = false },
 			"found c1 level=5 roles=false",
 			0,
 		},
 		"a founder has crashed":   {func(w *world) { w.silence("n3") }, "found c1 level=5 roles=true", 0},
-		"one is never heard from": {neverHeard, "found c1 level=4 roles=false", founderTimeout},
+		"one is never heard from": {neverHeard, "found c1 level=5 roles=false", founderTimeout},
 		"one restarts late": {func(w *world) {
 			hello := w.at[addr("n3")]
 			neverHeard(w)
@@ -100,9 +95,8 @@ func TestUpgrade(t *testing.T) {
 		did      string
 	}{
 		{0, true, 1, ""},
-		{4, false, 1, "raise 4"}, // as a cluster raises itself
-		{0, false, 4, "raise 4, raise 5"},
-		{0, false, 5, "raise 4, raise 5"},
+		{5, false, 1, "raise 5"}, // as a cluster raises itself
+		{0, false, 5, "raise 5"},
 	} {
 		resp, err := m.Upgrade(t.Context(), &pb.UpgradeClusterRequest{Level: step.level, DryRun: step.dryRun})
 		reached := resp.GetLevel() == cmp.Or(step.level, 5)
@@ -118,10 +112,10 @@ func TestUpgrade_NamesEveryObstacle(t *testing.T) {
 	w.upgraded("n2", "n3", "n4", "r1")
 	w.at[addr("n2")].FeatureLevel = 0 // rolled back since its last Hello
 	w.at[addr("n4")].NodeId = "other"
-	w.seen["n4"] = Seen{FeatureLevel: feature.Level3}
+	w.seen["n4"] = Seen{FeatureLevel: feature.Level4}
 	w.silence("r1")
 	delete(w.seen, "r1")
-	w.records["r1"] = &pb.Member{NodeId: "r1", Address: addr("r1"), Version: "v0.6.0"}
+	w.records["r1"] = &pb.Member{NodeId: "r1", Address: addr("r1"), Version: "v0.7.0"}
 	w.records["r2"] = &pb.Member{NodeId: "r2", Address: addr("r2")} // its join is in progress
 	w.newcomer("r2", addr("r2"))
 	w.at[addr("r2")].FeatureLevel = 0
@@ -140,12 +134,13 @@ func TestUpgrade_OnlyBaselineDoesNotWaitForAMemberThatIsDown(t *testing.T) {
 	w.silence("n3")
 	w.silence("r1")
 	delete(w.seen, "r1") // it has been down since before this node started
-	w.records["r1"] = &pb.Member{NodeId: "r1", Address: addr("r1"), Version: "v0.7.0"}
+	w.records["r1"] = &pb.Member{NodeId: "r1", Address: addr("r1"), Version: "v0.8.0"}
 	m := newMembership(t, w)
-	_, err := m.Upgrade(t.Context(), &pb.UpgradeClusterRequest{})
+	conf, _ := m.cfg.State.Configuration()
+	err := m.allSupport(t.Context(), &plan{conf: conf}, feature.Baseline+1)
 	wantRefusal(t, err, "n3 is unreachable", "r1 is unreachable")
 	_, err = m.Upgrade(t.Context(), &pb.UpgradeClusterRequest{Level: feature.Baseline})
-	if err != nil || w.story() != "raise 4" {
+	if err != nil || w.story() != "raise 5" {
 		t.Errorf("%v, did %q", err, w.story())
 	}
 }
@@ -167,16 +162,16 @@ func TestUpgrade_LeadershipLostWhileAsking(t *testing.T) {
 func TestJoin_RefusesAnOlderNode(t *testing.T) {
 	const refusal = "node %s is older than"
 	w := newWorld("n1", "n2", "n3")
-	w.level = feature.Level3 // which the node supports
+	w.level = feature.Level4 // which the node supports
 	w.newcomer("n4", addr("n4"))
-	w.at[addr("n4")].FeatureLevel = feature.Level3
+	w.at[addr("n4")].FeatureLevel = feature.Level4
 	m := newMembership(t, w)
 	for _, id := range []string{"n4", "n2"} { // a new node, and a member that was rolled back
 		_, err := m.Join(t.Context(), &peerpb.JoinRequest{
 			NodeId:       id,
 			Address:      id + ":1",
 			Empty:        id == "n4",
-			FeatureLevel: feature.Level3,
+			FeatureLevel: feature.Level4,
 		})
 		wantRefusal(t, err, fmt.Sprintf(refusal, id))
 	}
@@ -190,7 +185,7 @@ func TestJoin_RefusesAnOlderNode(t *testing.T) {
 		NodeId:       "n4",
 		Address:      addr("n4"),
 		Empty:        true,
-		FeatureLevel: feature.Level4,
+		FeatureLevel: feature.Baseline,
 	})
 	if err != nil {
 		t.Error(err)
@@ -198,19 +193,19 @@ func TestJoin_RefusesAnOlderNode(t *testing.T) {
 }
 
 func TestJoin_RefusesANodeBelowTheClusterLevel(t *testing.T) {
-	const refusal = "node n4 supports only feature level 4, but the cluster is at level 5"
+	const refusal = "node n4 supports only feature level 5, but the cluster is at level 6"
 	w := newWorld("n1", "n2", "n3")
-	w.level = feature.Level5
+	w.level = feature.Baseline + 1
 	w.newcomer("n4", addr("n4"))
-	w.supporting(feature.Level4, "n4")
+	w.supporting(feature.Baseline, "n4")
 	m := newMembership(t, w)
-	join := &peerpb.JoinRequest{NodeId: "n4", Address: addr("n4"), Empty: true, FeatureLevel: feature.Level4}
+	join := &peerpb.JoinRequest{NodeId: "n4", Address: addr("n4"), Empty: true, FeatureLevel: feature.Baseline}
 	_, err := m.Join(t.Context(), join)
 	wantRefusal(t, err, refusal)
 	_, err = m.Add(t.Context(), "n4", addr("n4"), false)
 	wantRefusal(t, err, refusal)
 
-	w.level = feature.Level4
+	w.level = feature.Baseline
 	if _, err = m.Join(t.Context(), join); err != nil {
 		t.Error(err)
 	}
@@ -233,7 +228,7 @@ func TestReadyForBaseline(t *testing.T) {
 	w.silence("n2")
 	check("")
 	delete(w.seen, "n2")
-	w.records["n2"] = &pb.Member{NodeId: "n2", Version: "v0.6.0"}
+	w.records["n2"] = &pb.Member{NodeId: "n2", Version: "v0.7.0"}
 	check("node n2 is older than")
 
 	w.level = feature.Baseline

@@ -87,7 +87,7 @@ func TestDeadVoter_IsReplaced(t *testing.T) {
 	if got := o.m.DeadVoterWarnings(); got != nil || o.records["n4"].GetReplaces() != "" {
 		t.Errorf("left over: %q, %v", got, o.records["n4"])
 	}
-	_, err := o.m.Join(t.Context(), &peerpb.JoinRequest{NodeId: "n3", Address: addr("n3"), FeatureLevel: 4})
+	_, err := o.m.Join(t.Context(), &peerpb.JoinRequest{NodeId: "n3", Address: addr("n3"), FeatureLevel: 5})
 	if err == nil || !strings.Contains(err.Error(), "start a node with a new --data-dir") {
 		t.Errorf("the removed node is told: %v", err)
 	}

@@ -48,7 +48,7 @@ func imitateNode(t *testing.T, version string) {
 }
 
 func TestOlderRelease_IsRefused(t *testing.T) {
-	imitateNode(t, "v0.6.0-devel-31eb4679")
+	imitateNode(t, "v0.7.0-devel-d5ded299")
 	force := Force{Files: true, Restart: true}
 	for command, err := range map[string]error{
 		"install":   new(Plan).Install(t.Context(), force, io.Discard, io.Discard),
@@ -62,7 +62,7 @@ func TestOlderRelease_IsRefused(t *testing.T) {
 }
 
 func TestOlderRelease_IsNotTheLastOne(t *testing.T) {
-	imitateNode(t, "v0.7.0-devel")
+	imitateNode(t, "v0.8.0-devel")
 	if err := refuseOlderRelease(t.Context(), []Unit{HostUnit}); err != nil {
 		t.Error(err)
 	}

@@ -19,8 +19,8 @@ import (
 //	no "revision"                0.4.0            migrate_040.go
 //	"released", no "kept_flags"  0.5.0 to 0.7.0   splitKeptFlags
 //
-// After a rollback, hactl 0.7.0 must read the current state and generate the same commands. It
-// refuses another "version", needs the key "released", and ignores unknown ones.
+// After a rollback, the last release's hactl must read the current state and generate the same
+// commands. It refuses another "version", needs the key "released", and ignores unknown ones.
 
 // shutdownFlag is what release 0.4.0 added to vLLM's command. A server keeps it until its command
 // changes for another reason. Its node leaves the flag out if the server rejects it.

@@ -39,7 +39,7 @@ models:
 	expect(t, get(dir, "a/v-1/hanode.yaml"), "!--shutdown-timeout")
 }
 
-// Releases 0.5.0 to 0.7.0 store only the whole command, and 0.7.0 needs that after a rollback.
+// Releases 0.5.0 to 0.7.0 store only the whole command.
 func TestMigrate_KeptFlagsOf070(t *testing.T) {
 	dir := memdir.New(t)
 	const file = "hosts: a\nmodels: {v: {preset: vllm, command: vllm serve /m}}"

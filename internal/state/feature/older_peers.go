@@ -11,17 +11,17 @@ import (
 )
 
 // Baseline is the level that every peer must support. A cluster raises itself to it.
-const Baseline = Level4
+const Baseline = Level5
 
-// baselineMinor is that of the release 0.7, whose highest level is Baseline.
-const baselineMinor = 7
+// baselineMinor is that of the release 0.8, whose highest level is Baseline.
+const baselineMinor = 8
 
 // Shared returns the level of a new cluster whose founders support levels a and b. It is Baseline
 // if one is not known.
 func Shared(a, b uint32) uint32 { return max(Baseline, min(a, b)) }
 
 // ErrOlderPeer is the refusal of a program that is too old for a rolling upgrade or a rollback.
-var ErrOlderPeer = errors.New("older than 0.7.0: upgrade all nodes and gates to 0.7.0 first, and then to this release")
+var ErrOlderPeer = errors.New("older than 0.8.0: upgrade all nodes and gates to 0.8.0 first, and then to this release")
 
 // RefuseOlder returns ErrOlderPeer for a program, such as "node n1".
 func RefuseOlder(who string) error { return fmt.Errorf("%s is %w", who, ErrOlderPeer) }

@@ -1,10 +1,10 @@
 {{- /* SPDX-License-Identifier: Apache-2.0 */ -}}
 {{- /* Refuses a release that is too old for a rolling upgrade. Only Helm itself can look up the one that is installed. */ -}}
-{{- $olderImage := ":v?0[.][1-6][.]0($|[@-])" }}
-{{- $refusal := "%s is older than 0.7.0: upgrade the chart and the image to 0.7.0 first, and then to this release" }}
+{{- $olderImage := ":v?0[.][1-7][.]0($|[@-])" }}
+{{- $refusal := "%s is older than 0.8.0: upgrade the chart and the image to 0.8.0 first, and then to this release" }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "hastate.name" .) }}
 {{- $chart := dig "metadata" "labels" "app.kubernetes.io/version" "" . }}
-{{- if regexMatch "^0[.][1-6][.]" $chart }}
+{{- if regexMatch "^0[.][1-7][.]" $chart }}
 {{- fail (printf $refusal (printf "the installed chart %s" $chart)) }}
 {{- end }}
 {{- range .spec.template.spec.initContainers }}
