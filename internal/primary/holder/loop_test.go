@@ -108,10 +108,14 @@ func newStand(
 	return st
 }
 
-// ready waits until the instance has been reported.
+// ready waits until this holder has reported its instance. The log alone does not show that, because
+// it may have a former process's report.
 func (s *stand) ready() {
 	s.tb.Helper()
 	wait.Until(s.tb, patience, func() error {
+		if !s.h.Status().Known {
+			return errors.New("the holder has no health report")
+		}
 		if len(s.log.Instances("g")) == 0 {
 			return errors.New("the instance is not in the log")
 		}
