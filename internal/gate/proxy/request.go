@@ -88,8 +88,8 @@ type requestKey struct{}
 // requestOf finds the request in the context of one that the reverse proxy sends.
 func requestOf(ctx context.Context) *request { return ctx.Value(requestKey{}).(*request) }
 
-// roleOf says who has sent a request. It trusts a member's pass provisionally: checkPass refuses a
-// wrong one.
+// roleOf says who has sent a request. It trusts a member's pass provisionally: Gate.screen refuses
+// a wrong one.
 func roleOf(r *http.Request, app *appRequest) exchange.Role {
 	switch {
 	case app != nil && app.relay != "" && app.refusal == nil:
