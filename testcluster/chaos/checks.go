@@ -257,7 +257,9 @@ func (r *run) finish(ctx context.Context) {
 
 // judgeCauses finds the transitions so far that had no cause.
 func (r *run) judgeCauses() []record.Violation {
-	causeless := check.FalseFailovers(r.allTransitions(), r.history.faults, r.history.events)
+	causeless, excused := check.FalseFailovers(
+		r.allTransitions(), r.history.faults, r.history.events, r.pauses.recorded())
+	r.report.Excused = excused
 	r.add(causeless)
 	return causeless
 }

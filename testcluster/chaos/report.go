@@ -35,6 +35,8 @@ type report struct {
 	Found      int                `json:"violations_found"`
 	Violations []record.Violation `json:"violations"`
 	False      int                `json:"false_failovers"`
+	// Excused are the failovers whose only cause was a pause of the machine.
+	Excused []string `json:"excused,omitempty"`
 	// Observed are the hours in which a failover without a cause would have been told
 	// from one that a fault caused; what could be told of some groups only counts in
 	// part. FalsePerHour is by them.

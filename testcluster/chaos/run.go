@@ -38,6 +38,7 @@ type run struct {
 	report   report
 	history  history
 	leaks    leaks
+	pauses   pauseMeter
 	chapters int
 	// told is how many violations of each check there were.
 	told map[string]int
@@ -130,6 +131,14 @@ func (r *run) all(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, burning.stop()) }()
+
+	// A run with burners is to show that the nodes bear that load, so no pause excuses them.
+	if len(burning) == 0 {
+		watching, stopWatching := context.WithCancel(ctx)
+		defer stopWatching()
+		// That is also the length from which a node warns of its own pause.
+		go r.pauses.watch(watching, clock.Boot{}.Now, profile.Heartbeat/2)
+	}
 
 	r.countElections(ctx) // from here on
 	r.began = time.Now()

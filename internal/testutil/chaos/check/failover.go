@@ -30,11 +30,15 @@ const settleTime = time.Second
 // that the epochs tell; the wall clock is not asked. If events are given, a
 // transition that they showed later than a second after everything was whole
 // again, and that was detected after that, had no cause either.
+//
+// A pause of the machine is a cause, because the nodes cannot renew their leases in it. excused
+// describes the transitions that had no other.
 func FalseFailovers(
 	transitions []*pb.Transition,
 	faults []record.Fault,
 	events []record.GroupEvent,
-) []record.Violation {
+	pauses []record.Pause,
+) (violations []record.Violation, excused []string) {
 	f := &found{check: checkFalseFailover}
 	seen := firstSeen(events)
 	groups := settled(&found{}, transitions)
@@ -43,12 +47,35 @@ func FalseFailovers(
 			if t.GetKind() == pb.TransitionKind_TRANSITION_KIND_INITIAL || ordered(t) {
 				continue
 			}
-			if why := causeless(t, faults, seen[tenure{"", name, t.GetEpoch()}]); why != "" {
-				f.add("", "%s: %s", describeTransition(t), why)
+			sighted := seen[tenure{"", name, t.GetEpoch()}]
+			why := causeless(t, faults, sighted)
+			if why == "" {
+				continue
 			}
+			if pause := pauseBefore(t, sighted, pauses); pause > 0 {
+				excused = append(excused, fmt.Sprintf("excused by a measured stall of %v: %s",
+					pause.Round(time.Millisecond), describeTransition(t)))
+				continue
+			}
+			f.add("", "%s: %s", describeTransition(t), why)
 		}
 	}
-	return f.violations()
+	return f.violations(), excused
+}
+
+// pauseBefore returns the longest pause between the last sign of the former primary and the grant,
+// or 0. The news of the grant may be settleTime late.
+func pauseBefore(t *pb.Transition, seen sighting, pauses []record.Pause) (longest time.Duration) {
+	if seen.granted == 0 {
+		return 0
+	}
+	earliest := seen.began(t).Add(-settleTime)
+	for _, pause := range pauses {
+		if pause.Until > earliest && pause.From < seen.granted {
+			longest = max(longest, pause.Until.Sub(pause.From))
+		}
+	}
+	return longest
 }
 
 // ordered reports whether an operator wanted a transition. That a node stops in good order is for a
@@ -94,8 +121,7 @@ func causeless(t *pb.Transition, faults []record.Fault, seen sighting) string {
 	if seen.granted == 0 {
 		return ""
 	}
-	began := seen.granted.Add(-millis(t.GetDetectMs()) - millis(t.GetGrantMs()))
-	if late := began.Sub(over); late > settleTime {
+	if late := seen.began(t).Sub(over); late > settleTime {
 		return fmt.Sprintf("it began %v after everything was whole again", late)
 	}
 	return ""
@@ -118,6 +144,11 @@ func belongsTo(t *pb.Transition, faults []record.Fault) int {
 
 // sighting is when a watch first told of an epoch, and that it serves; 0: never.
 type sighting struct{ granted, serving clock.Instant }
+
+// began returns when the transition to the sighted epoch began.
+func (s sighting) began(t *pb.Transition) clock.Instant {
+	return s.granted.Add(-millis(t.GetDetectMs()) - millis(t.GetGrantMs()))
+}
 
 func firstSeen(events []record.GroupEvent) map[tenure]sighting {
 	all := map[tenure]sighting{}

@@ -197,6 +197,28 @@ func wholeAt(f record.Fault, epoch uint64) record.Fault {
 	return f
 }
 
+func TestFalseFailovers_OnlyAPauseAtThatTimeExcusesOne(t *testing.T) {
+	transitions := []*pb.Transition{moved(2, 3, 7)} // it took 820 ms
+	events := []record.GroupEvent{showed(9000, 7, pb.GroupPhase_GROUP_PHASE_GRANTED)}
+	for name, c := range map[string]struct {
+		from    int64
+		events  []record.GroupEvent
+		excuses bool
+	}{
+		"during it":        {8300, events, true},
+		"as it began":      {7500, events, true},
+		"long before it":   {6700, events, false},
+		"after its grant":  {9001, events, false},
+		"with no sighting": {8300, nil, false},
+	} {
+		pauses := []record.Pause{{From: ms(c.from), Until: ms(c.from + 400)}}
+		violations, excused := FalseFailovers(transitions, nil, c.events, pauses)
+		if len(violations)+len(excused) != 1 || (len(excused) == 1) != c.excuses {
+			t.Errorf("%s: violations %v, excused %q", name, violations, excused)
+		}
+	}
+}
+
 func TestFalseFailovers(t *testing.T) {
 	initial := func(t *pb.Transition) { t.Kind = pb.TransitionKind_TRANSITION_KIND_INITIAL }
 	granted := pb.GroupPhase_GROUP_PHASE_GRANTED
@@ -313,7 +335,7 @@ func TestFalseFailovers(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			v := FalseFailovers(c.transitions, c.faults, c.events)
+			v, _ := FalseFailovers(c.transitions, c.faults, c.events, nil)
 			switch {
 			case c.want == "" && len(v) != 0:
 				t.Error(v)

@@ -159,6 +159,12 @@ type Fault struct {
 	WholeEpochs map[string]uint64 `json:"whole_epochs,omitempty"`
 }
 
+// Pause is a time in which the machine gave the rig no CPU.
+type Pause struct {
+	From  clock.Instant
+	Until clock.Instant
+}
+
 // Violation is something that must never be seen.
 type Violation struct {
 	// Check that found it: linearizability, one-primary, exactly-once, watch,
