@@ -7,6 +7,7 @@ export GOLANGCI_LINT_CACHE := $(TOOLS)/lint-cache
 GOLANGCI_VERSION := v2.16.0
 # A version that conda-forge has, too: see scripts/tool.sh.
 BUF_VERSION := v1.66.0
+BUF := $(TOOLS)/buf-$(BUF_VERSION)
 APIDIFF_VERSION := v0.0.0-20261211212107-2c960c75c82f
 GOVULNCHECK_VERSION := v1.11.0
 # The commit of the last release.
@@ -172,10 +173,10 @@ lint: tools ## linters, import laws included
 lint-bench: tools ## the same for the code in bench/ that is newer than release 0.2.0
 	cd bench && $(TOOLS)/golangci-lint run --new-from-rev 493affa9 ./...
 
-proto: tools ## regenerate the protocol code
+proto: $(BUF) ## regenerate the protocol code
 	PATH="$(TOOLS):$$PATH" buf generate
 
-verify: tools ## what is generated or tidied must be what is committed
+verify: $(BUF) ## what is generated or tidied must be what is committed
 	PATH="$(TOOLS):$$PATH" buf lint
 	PATH="$(TOOLS):$$PATH" buf format --diff --exit-code >/dev/null
 	PATH="$(TOOLS):$$PATH" buf generate
@@ -184,7 +185,7 @@ verify: tools ## what is generated or tidied must be what is committed
 	! git ls-files --others --exclude-standard -- proto internal/peerpb internal/api/httpapi/generated | grep .
 	$(MAKE) breaking
 
-breaking: tools ## the API and the log records may only grow
+breaking: $(BUF) ## the API and the log records may only grow
 	$(TOOLS)/buf breaking --against proto/released/*.binpb
 
 compat: $(TOOLS)/apidiff-$(APIDIFF_VERSION) ## the root package, client and server may only grow since the last release
@@ -194,7 +195,7 @@ govulncheck: $(TOOLS)/govulncheck-$(GOVULNCHECK_VERSION) ## known vulnerabilitie
 	$(TOOLS)/govulncheck $(ARGS) ./...
 
 golden: export HASTATE_GOLDEN_DIR := $(CURDIR)/internal/testutil/compat/testdata/golden
-golden: tools ## at a release: record its names, Python API, protobuf schema and manual
+golden: $(BUF) ## at a release: record its names, Python API, protobuf schema and manual
 	go test -count=1 -run '^TestCompat_' ./cmd/... ./internal/engine/adapter ./node ./internal/api/httpapi ./internal/testutil/compat
 	python=$$(python/scripts/environment.sh) && cd python && "$$python" -m pytest -q tests/test_compat.py
 	rm proto/released/*.binpb
@@ -227,12 +228,12 @@ flaky: ## the tests of the cluster and the rigs N times
 	go test -count=$(N) -failfast ./testcluster/... ./node/...
 	scripts/process-tier.sh -count=$(N) -failfast -skip '^Test(Hanode|Steady)$$'
 
-tools: $(TOOLS)/golangci-lint-$(GOLANGCI_VERSION) $(TOOLS)/buf-$(BUF_VERSION)
+tools: $(TOOLS)/golangci-lint-$(GOLANGCI_VERSION) $(BUF)
 
 $(TOOLS)/golangci-lint-$(GOLANGCI_VERSION):
 	CI= scripts/tool.sh github.com/golangci/golangci-lint/v2/cmd/golangci-lint $(GOLANGCI_VERSION) # built, so that it can read this version of Go
 
-$(TOOLS)/buf-$(BUF_VERSION):
+$(BUF):
 	scripts/tool.sh github.com/bufbuild/buf/cmd/buf $(BUF_VERSION)
 
 $(TOOLS)/apidiff-$(APIDIFF_VERSION):
