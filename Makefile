@@ -15,7 +15,7 @@ LAST_RELEASE := 7eb79ba4
 VERSION := $(shell cat internal/base/build/VERSION)
 SEED ?=
 
-.PHONY: test-chart test-kubernetes site-drill help build test exhaustive govulncheck race process test-serving test-ollama test-llamacpp test-traffic lint fmt proto verify breaking compat golden docs tidy soak soak-steady chaos chaos-mutants demo fuzz tools flaky bench bench-failover bench-first-token bench-fallback bench-balance bench-saturation bench-gate bench-compare
+.PHONY: test-chart test-kubernetes site-drill help build test exhaustive govulncheck race process test-serving test-ollama test-llamacpp test-traffic lint fmt proto verify breaking compat golden docs tidy soak soak-steady chaos chaos-mutants demo fuzz tools flaky bench bench-failover bench-first-token bench-fallback bench-balance bench-gate bench-compare
 
 help: ## this list
 	@awk -f scripts/make-help.awk $(MAKEFILE_LIST)
@@ -242,7 +242,7 @@ $(TOOLS)/apidiff-$(APIDIFF_VERSION):
 $(TOOLS)/govulncheck-$(GOVULNCHECK_VERSION):
 	CI= scripts/tool.sh golang.org/x/vuln/cmd/govulncheck $(GOVULNCHECK_VERSION) # built, so that it can read this version of Go
 
-bench: ## hastate beside etcd, ZooKeeper and Redis, in ratios; ARGS="-clients 1,64 -work put" (bench/, a module of its own)
+bench: ## hastate beside etcd, in ratios; ARGS="-clients 1,64 -work put" (bench/, a module of its own)
 	@cd bench && go build -o ../bin/bench . && ../bin/bench $(ARGS)
 
 bench-failover: ## how long clients are without a primary; ARGS="-rounds 20 -profiles lan -cases host-lost,switchover"
@@ -254,9 +254,6 @@ bench-first-token: ## time to the next token after a failover, with and without 
 
 bench-fallback: ## time until a gate serves a new request after a host is lost or hangs, with and without a fallback; ARGS="-rounds 20"
 	@cd bench && go build -o ../bin/bench . && ../bin/bench fallback $(ARGS)
-
-bench-saturation: ## do primaries keep their leases for an hour while processor and disk are busy? ARGS="-time 10m -timings lan,lan:2s"
-	@cd bench && go build -o ../bin/bench . && ../bin/bench saturate $(ARGS)
 
 bench-balance: ## a balanced route beside the primary alone and HAProxy; ARGS=-faults, ARGS="-overload -baseline /PATH/HANODE" or ARGS="-llama-server /PATH/PROGRAM"
 	@cd bench && go build -o ../bin/bench . && ../bin/bench balance $(ARGS)

@@ -117,7 +117,7 @@ func (f *found) summary() map[string]any {
 
 // short is the name of a system in those of figures.
 func short(name string) string {
-	return strings.ReplaceAll(strings.Replace(name, "zookeeper", "zk", 1), "-", "_")
+	return strings.ReplaceAll(name, "-", "_")
 }
 
 // thousands writes 5000 as 5k and a million as 1m.

@@ -6,8 +6,6 @@ go 1.27.0
 replace github.com/hastate/hastate => ../
 
 require (
-	github.com/go-zookeeper/zk v1.0.4
-	github.com/gomodule/redigo v1.9.3
 	github.com/hastate/hastate v0.0.0
 	go.etcd.io/etcd/client/v3 v3.7.5
 	go.etcd.io/etcd/server/v3 v3.7.5

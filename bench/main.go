@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Command bench compares hastate with etcd, ZooKeeper and Redis, and with what the machine can
+// Command bench compares hastate with etcd, and with what the machine can
 // do at best, in one run: three real processes each, the same closed-loop work in
 // alternation. It prints a table, and ends with one line of JSON. Run it with
 // `make bench`. With the verb failover it measures how long clients are without a
@@ -29,7 +29,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/hastate/hastate/bench/failover"
 	"github.com/hastate/hastate/bench/front"
 	"github.com/hastate/hastate/bench/limit"
 	"github.com/hastate/hastate/bench/report"
@@ -42,7 +41,7 @@ import (
 const exitUsage = 2
 
 // verbs are those for people.
-const verbs = failoverVerb + ", " + saturateVerb + ", " + gateVerb + ", " + firstTokenVerb + ", " + fallbackVerb + ", " + balanceVerb + ", " + survivalVerb + ", " + fleetVerb + ", " + listVerb + " and " + plotVerb
+const verbs = failoverVerb + ", " + gateVerb + ", " + firstTokenVerb + ", " + fallbackVerb + ", " + balanceVerb + ", " + survivalVerb + ", " + fleetVerb + ", " + listVerb + " and " + plotVerb
 
 // legend stands between the table and the line of JSON.
 const legend = `server us: processor time of all nodes together for one operation.
@@ -56,8 +55,6 @@ func main() {
 			return
 		case limit.EchoVerb:
 			os.Exit(limit.EchoMain(os.Args[2:]))
-		case failover.LoadVerb:
-			os.Exit(failover.LoadMain(os.Args[2:]))
 		case front.CachingEngineVerb:
 			os.Exit(front.CachingEngineMain(os.Args[2:]))
 		case front.BareProxyVerb:
@@ -71,8 +68,6 @@ func main() {
 	switch verb, rest := split(os.Args[1:]); verb {
 	case failoverVerb:
 		code = runFailover(ctx, rest, os.Stdout, os.Stderr)
-	case saturateVerb:
-		code = runSaturate(ctx, rest, os.Stdout, os.Stderr)
 	case gateVerb:
 		code = runGate(ctx, rest, os.Stdout, os.Stderr)
 	case firstTokenVerb:
@@ -172,7 +167,7 @@ func parse(args []string, stderr io.Writer) (plan, error) {
 		fmt.Fprintf(stderr, "bench [VERB] [FLAGS]: %s have flags of their own. Without a verb:\n", verbs)
 		fs.PrintDefaults()
 	}
-	systems := fs.String("systems", "hastate-segments,hastate-bolt,etcd,zookeeper,redis", "what is compared, the one that ratios are of first; hastate is named by its log store (segments is a node's default), and with -unary behind that makes one call for each operation; hastate-segments-mtls, hastate-segments-roles and etcd-mtls use mutual TLS; baseline is the program of -baseline")
+	systems := fs.String("systems", "hastate-segments,hastate-bolt,etcd", "what is compared, the one that ratios are of first; hastate is named by its log store (segments is a node's default), and with -unary behind that makes one call for each operation; hastate-segments-mtls, hastate-segments-roles and etcd-mtls use mutual TLS; baseline is the program of -baseline")
 	fs.StringVar(&p.baseline, "baseline", "", "another version's hanode, for the system baseline")
 	work := fs.String("work", "put,get,primary,watch,state,scale,idle", "put (durable writes), get (linearizable reads), primary (the same of who serves), watch (from a write until the last of many watchers is told), state (what a cluster with much in it costs), scale (what a write costs with a large state, and with 5 nodes), storm (many sessions that expire at once), idle (what a node costs)")
 	clients := fs.String("clients", "1,16,64,256", "how many clients at once, one run each")

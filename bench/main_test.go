@@ -8,7 +8,6 @@ import (
 	"encoding/json"
 	"io"
 	"os"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -30,8 +29,6 @@ func TestMain(m *testing.M) {
 		case limit.EchoVerb:
 			limit.EchoMain(os.Args[2:])
 			return
-		case failover.LoadVerb:
-			failover.LoadMain(os.Args[2:])
 			return
 		case front.BareProxyVerb:
 			front.BareProxyMain(os.Args[2:])
@@ -87,7 +84,7 @@ func TestRun_RealClusters(t *testing.T) {
 	}
 	var out, told bytes.Buffer
 	code := run(t.Context(), []string{
-		"-systems=hastate-segments,hastate-bolt-unary,etcd,zookeeper,redis", "-work=put,get,primary,watch,state,scale", "-state-keys=2000", "-clients=2", "-watchers=10", "-repetitions=1", "-time=300ms", "-warm=50ms", "-keys=100",
+		"-systems=hastate-segments,hastate-bolt-unary,etcd", "-work=put,get,primary,watch,state,scale", "-state-keys=2000", "-clients=2", "-watchers=10", "-repetitions=1", "-time=300ms", "-warm=50ms", "-keys=100",
 		"-dir=" + t.TempDir(),
 	}, &out, &told)
 	if code != 0 {
@@ -99,13 +96,10 @@ func TestRun_RealClusters(t *testing.T) {
 		Watch   float64            `json:"watch_10_vs_etcd"`
 		Echo    map[string]float64 `json:"reads_vs_echo"`
 		Primary map[string]float64 `json:"primary_reads_vs_echo"`
-		ZK      map[string]float64 `json:"writes_1k_vs_zk"`
-		Redis   map[string]float64 `json:"writes_1k_vs_redis"`
 		CPU     map[string]float64 `json:"write_server_cpu_us"`
 		State   map[string]float64 `json:"state_2k"`
 		Keys    map[string]float64 `json:"write_cpu_2k_vs_1k"`
 		Nodes   map[string]float64 `json:"write_cpu_5_vs_3_nodes"`
-		LeftOut map[string]string  `json:"left_out"`
 	}
 	if err := json.Unmarshal(out.Bytes(), &line); err != nil {
 		t.Fatalf("%s: %v", out.String(), err)
@@ -121,13 +115,6 @@ func TestRun_RealClusters(t *testing.T) {
 	for _, name := range []string{"memory_vs_etcd", "restart_s", "snapshot_s", "writes_during_snapshot", "p99_during_snapshot"} {
 		if line.State[name] <= 0 {
 			t.Errorf("state: %v has no %s\n%s", line.State, name, told.String())
-		}
-	}
-	for name, ratios := range map[string]map[string]float64{"zookeeper": line.ZK, "redis": line.Redis} {
-		if why, left := line.LeftOut[name]; left {
-			t.Logf("%s was left out: %s", name, why)
-		} else if ratios["2"] <= 0 {
-			t.Errorf("%s: %v\n%s", name, ratios, told.String())
 		}
 	}
 }
@@ -192,45 +179,5 @@ func TestRunFailover_ANodeThatDoesNotStart(t *testing.T) {
 	code := runFailover(t.Context(), []string{"-rounds=1", "-profiles=lan", "-cases=switchover", "-hanode=/bin/false", "-dir=" + t.TempDir()}, &out, &told)
 	if code != 1 || !strings.Contains(told.String(), "does not stay up") {
 		t.Errorf("exit code %d\n%s", code, told.String())
-	}
-}
-
-func TestParseSaturate(t *testing.T) {
-	p, err := parseSaturate([]string{"-timings", "lan,lan:2s", "-time", "10m"}, io.Discard)
-	want := []failover.Timing{{Profile: "lan"}, {Profile: "lan", Lease: 2 * time.Second}}
-	if err != nil || !slices.Equal(p.timings, want) || p.duration != 10*time.Minute {
-		t.Errorf("%v for %v, %v", p.timings, p.duration, err)
-	}
-	for _, args := range [][]string{
-		{"-timings", "man"},
-		{"-timings", "lan:"},
-		{"-timings", "lan:2"},
-		{"-timings", "lan:-2s"},
-		{"-timings", "lan,lan"},
-		{"-timings", "lan:1s,lan:2s,lan:3s,lan:4s,lan:5s,lan:6s,lan:7s,lan:8s,lan:9s"},
-		{"-time", "10ms"},
-		{"surplus"},
-	} {
-		if _, err := parseSaturate(args, io.Discard); err == nil {
-			t.Errorf("%q was taken", args)
-		}
-	}
-}
-
-// TestRunSaturate_RealCluster keeps the machine busy for a moment.
-func TestRunSaturate_RealCluster(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it starts a cluster, and a load")
-	}
-	var out, told bytes.Buffer
-	if code := runSaturate(t.Context(), []string{"-time=1s", "-timings=wan", "-dir=" + t.TempDir()}, &out, &told); code != 0 {
-		t.Fatalf("exit code %d\n%s", code, told.String())
-	}
-	var line struct{ Saturation failover.Saturation }
-	if err := json.Unmarshal(out.Bytes(), &line); err != nil {
-		t.Fatalf("%s: %v", out.String(), err)
-	}
-	if c := line.Saturation.Clusters["wan"]; c == nil || c.TwoBelievers || line.Saturation.Minutes <= 0 {
-		t.Errorf("%s\n%s", out.String(), told.String())
 	}
 }

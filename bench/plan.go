@@ -99,8 +99,6 @@ func (p *plan) system(name string) (system.System, error) {
 		system.Hastate{Program: p.baseline, LogStore: "segments", Nodes: p.nodes, Baseline: true},
 		system.Etcd{},
 		system.Etcd{Security: system.MutualTLS},
-		system.ZooKeeper{},
-		system.Redis{},
 	}
 	var known []string
 	for _, s := range all {

@@ -171,10 +171,10 @@ func (c *cluster) write(ctx context.Context) error {
 	return err
 }
 
-// configure gives the group the lease that was asked for, and switches off the hold after repeated failovers: here they repeat.
+// configure switches off the hold after repeated failovers: here they repeat.
 func (c *cluster) configure(ctx context.Context) error {
 	return c.SetPolicy(ctx, func(policy *pb.GroupPolicy) {
-		policy.MaxFailovers, policy.TtlMs = 0, uint32(c.o.Lease.Milliseconds()) //nolint:gosec // the node refuses what is too much
+		policy.MaxFailovers = 0
 	})
 }
 

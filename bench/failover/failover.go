@@ -36,8 +36,6 @@ type Options struct {
 	Model []string
 	// Profile of the timeouts, LogStore of the nodes (empty: hanode's).
 	Profile, LogStore string
-	// Lease of the primary; 0: that of the profile.
-	Lease time.Duration
 	// Case is one of Cases.
 	Case string
 	// Rounds is how often it is broken.

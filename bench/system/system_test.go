@@ -22,17 +22,3 @@ func TestParseCPU(t *testing.T) {
 		}
 	}
 }
-
-func TestTooOldRedis(t *testing.T) {
-	for version, tooOld := range map[string]bool{
-		"Redis server v=7.0.15 sha=00000000:0 malloc=jemalloc-5.3.0 bits=64": true,
-		"Redis server v=6.2.14 sha=00000000:0":                               true,
-		"Redis server v=7.2.0 sha=00000000:0":                                false,
-		"Redis server v=8.0.1 sha=00000000:0":                                false,
-		"something else":                                                     true,
-	} {
-		if why := tooOldRedis(version); (why != "") != tooOld {
-			t.Errorf("%s: %q", version, why)
-		}
-	}
-}
