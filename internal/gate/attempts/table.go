@@ -22,9 +22,7 @@ type Attempt[R any] struct {
 	Epoch uint64
 	// Slot is set if it counts against the server's capacity.
 	Slot bool
-	// Yields is protocol.Placement.Yields. It is set before the attempt enters a table.
-	Yields bool
-	// Clients is protocol.Placement.Clients, likewise.
+	// Clients is protocol.Placement.Clients. It is set before the attempt enters a table.
 	Clients int
 	// Unlimited is set if that placement had no Limit.
 	Unlimited bool

@@ -20,9 +20,6 @@ const (
 	overload = 1.25
 	// slack is how many more requests than that make a server of unknown capacity full.
 	slack = 4
-	// mayBePassed is how much less a queued request adds to the load of a server with adapters. If it
-	// waits for its adapter, it delays no request for another model.
-	mayBePassed = 2.0 / 3
 	// doubtFactor is how many times its load a doubtful server counts as having, with the new request.
 	doubtFactor = 4
 )
@@ -70,12 +67,8 @@ type Report struct {
 	Incoming bool `json:"incoming,omitempty"`
 	// PriorityOrder is nil unless the server has reported one.
 	PriorityOrder *kinds.PriorityOrder `json:"priority_order,omitempty"`
-	// Yields is set if some of its requests have less than the default priority.
-	Yields bool `json:"yields,omitempty"`
 	// Queued estimates how many of the Running requests wait at the server.
 	Queued int `json:"queued,omitempty"`
-	// OtherAdapters is how many of the Running requests may have to wait for their adapter.
-	OtherAdapters int `json:"other_adapters,omitempty"`
 	// PeakRunning is Window.PeakRunning. It is 0 for a server without gauges.
 	PeakRunning int `json:"most_seated,omitempty"`
 	// Slots is Window.Slots.
@@ -149,7 +142,6 @@ func Even(servers []Server) {
 		return
 	}
 	bySize := !slices.ContainsFunc(servers, func(s Server) bool { return s.Window == 0 })
-	largest := mostSlots(servers)
 	load := func(s Server) float64 {
 		if s.Degraded != "" {
 			return math.Inf(1)
@@ -159,49 +151,11 @@ func Even(servers []Server) {
 			running = doubtFactor * (running + 1)
 		}
 		if bySize {
-			return running / float64(s.size(largest))
+			return running / float64(s.Window)
 		}
-		return (running - s.passable()) / s.Weight
+		return running / s.Weight
 	}
 	slices.SortStableFunc(servers, func(a, b Server) int { return cmp.Compare(load(a), load(b)) })
-}
-
-// passable is the part of the server's load that does not delay a new request.
-func (s Server) passable() float64 {
-	return mayBePassed * float64(min(s.OtherAdapters, s.Queued, s.Running))
-}
-
-// provenSlots is how many requests the server is known to run at once. Its gate's count is the second
-// choice, because that includes requests which the gauges do not show as queued yet.
-func (s Server) provenSlots() int { return cmp.Or(s.PeakRunning, s.Running-s.Queued) }
-
-// size is the window by which a server's load is compared. The learned window of one that has not
-// been full is only a guess. It counts as that of largest, which has the most Slots, until the
-// server runs more than those.
-func (s Server) size(largest Server) int {
-	if s.Learned && s.Slots == 0 && largest.Slots > 0 && s.provenSlots() <= largest.Slots {
-		return min(s.Window, largest.Window)
-	}
-	return s.Window
-}
-
-// mostSlots returns the server with the most Slots. There must be one.
-func mostSlots(servers []Server) Server {
-	return slices.MaxFunc(servers, func(a, b Server) int { return cmp.Compare(a.Slots, b.Slots) })
-}
-
-// LimitGuesses reduces the guessed window of each server with a queue to that of the largest one that
-// has been full: see size. Otherwise a burst would pile up at the last server to be found full.
-func LimitGuesses(servers []Server) {
-	if len(servers) == 0 {
-		return
-	}
-	largest := mostSlots(servers)
-	for i, server := range servers {
-		if server.Queued > 0 {
-			servers[i].Window = server.size(largest)
-		}
-	}
 }
 
 // Spill keeps the order of servers, but puts the degraded ones last.
@@ -210,7 +164,7 @@ func Spill(servers []Server) {
 }
 
 // share is the part of the servers' load that s should have: by capacity if all are known, or else
-// by weight. What new requests can pass is not shared out.
+// by weight.
 func share(servers []Server, s Server) float64 {
 	size := func(s Server) float64 { return s.penalized(float64(s.Capacity)) }
 	if !capacitiesKnown(servers) {
@@ -219,10 +173,10 @@ func share(servers []Server, s Server) float64 {
 	total := 0.0
 	load := 0.0
 	for _, other := range servers {
-		load += float64(other.Running) - other.passable()
+		load += float64(other.Running)
 		total += size(other)
 	}
-	return load*size(s)/total + s.passable()
+	return load * size(s) / total
 }
 
 func capacitiesKnown(servers []Server) bool {
@@ -258,23 +212,10 @@ func Limit(servers []Server, s Server) int {
 	}
 
 	limit := cmp.Or(s.Capacity, int(overload*fairShare)+slack)
-	if slots := Slots(servers, s); slots > 0 {
-		return min(limit, max(slots, int(fairShare)+1))
+	if s.Slots > 0 {
+		return min(limit, max(s.Slots, int(fairShare)+1))
 	}
 	return limit
-}
-
-// Slots estimates how many requests s runs at once, or returns 0. Until it has been full itself, it
-// is assumed to be as large as the largest server that has, unless it runs more than that.
-func Slots(servers []Server, s Server) int {
-	largest := 0
-	for _, other := range servers {
-		largest = max(largest, other.Slots)
-	}
-	if s.provenSlots() > largest {
-		return s.Slots
-	}
-	return cmp.Or(s.Slots, largest)
 }
 
 // Queue returns the server at which a request waits when all are full and have no Window: the

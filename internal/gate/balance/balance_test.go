@@ -51,7 +51,7 @@ func TestLimit_RemembersTheSlots(t *testing.T) {
 	for name, c := range map[string]struct{ own, other, running, want int }{
 		"no server has been full":  {0, 0, 3, 7},
 		"it has been full":         {4, 0, 3, 4},
-		"another has been full":    {0, 4, 3, 4},
+		"another has been full":    {0, 4, 3, 7},
 		"it is larger than others": {6, 4, 3, 6},
 		"it runs more than those":  {0, 4, 8, 14},
 		"all have more to do":      {4, 4, 9, 10},
@@ -67,54 +67,12 @@ func TestLimit_RemembersTheSlots(t *testing.T) {
 	}
 }
 
-func TestSlots_RequestsThatGaugesDoNotShowYetMayBeWaiting(t *testing.T) {
-	servers := three(Report{Running: 7, PeakRunning: 4}, Report{Slots: 4}, Report{})
-	if got := Slots(servers, servers[0]); got != 4 {
-		t.Errorf("%d slots, want 4", got)
-	}
-}
-
-func TestEven_AGuessedWindowDoesNotMakeAServerLarger(t *testing.T) {
-	for name, c := range map[string]struct {
-		report Report
-		want   string
-	}{
-		"it has not been full":       {Report{Running: 6, PeakRunning: 4, Window: 16, Learned: true}, "b"},
-		"it runs more than others":   {Report{Running: 6, PeakRunning: 6, Window: 16, Learned: true}, "a"},
-		"it was full at a high load": {Report{Running: 4, PeakRunning: 4, Window: 16, Learned: true, Slots: 15}, "a"},
-		"it has run more before":     {Report{Running: 4, PeakRunning: 45, Window: 68, Learned: true}, "a"},
-		"it has no gauges":           {Report{Running: 20, Window: 68, Learned: true}, "a"},
-		"its capacity is declared":   {Report{Running: 4, PeakRunning: 4, Window: 16}, "a"},
-	} {
-		small := Report{Running: 3, PeakRunning: 3, Window: 5, Learned: true, Slots: 4}
-		servers := three(c.report, small, small)
-		Even(servers)
-		if servers[0].Node != c.want {
-			t.Errorf("%s: %s is first, want %s", name, servers[0].Node, c.want)
-		}
-	}
-}
-
-func TestLimit_AConversationLeavesAQueueThatItCannotPass(t *testing.T) {
-	passable := Report{Mixed: true, Running: 7, Queued: 3, OtherAdapters: 3}
-	servers := three(Report{Mixed: true, Running: 6, Queued: 2}, passable, passable)
+func TestLimit_WithAdaptersAConversationLeavesALongerQueue(t *testing.T) {
+	shorter := Report{Mixed: true, Running: 5, Queued: 1}
+	servers := three(Report{Mixed: true, Running: 7, Queued: 3}, shorter, shorter)
 	for i, wantFull := range []bool{true, false, false} {
 		if limit := Limit(servers, servers[i]); (servers[i].Running >= limit) != wantFull {
 			t.Errorf("%s runs %d requests and has the limit %d", servers[i].Node, servers[i].Running, limit)
-		}
-	}
-}
-
-func TestEven_RequestsPassThoseThatWaitForAnAdapter(t *testing.T) {
-	for others, want := range map[int]string{0: "a", 1: "a", 4: "b"} {
-		servers := three(
-			Report{Mixed: true, OtherAdapters: others, Running: 5, Queued: 1},
-			Report{Mixed: true, OtherAdapters: others, Running: 6, Queued: 4},
-			Report{Mixed: true, OtherAdapters: others, Running: 20, Queued: 19},
-		)
-		Even(servers)
-		if servers[0].Node != want {
-			t.Errorf("with %d requests for other adapters, %s is first, want %s", others, servers[0].Node, want)
 		}
 	}
 }
@@ -165,25 +123,6 @@ func TestOverflow_DisplacesTheSameConversation(t *testing.T) {
 	}
 	if !slices.Equal(got, []bool{false, false, true, true, true, false, true}) {
 		t.Error(got)
-	}
-}
-
-func TestLimitGuesses(t *testing.T) {
-	full := Server{Report: Report{Learned: true, Window: 5, Slots: 4}}
-	for name, c := range map[string]struct {
-		report Report
-		want   int
-	}{
-		"it has a queue at the same load": {Report{Learned: true, Window: 16, PeakRunning: 4, Queued: 2}, 5},
-		"it has no queue":                 {Report{Learned: true, Window: 16, PeakRunning: 4}, 16},
-		"it has run more":                 {Report{Learned: true, Window: 16, PeakRunning: 5, Queued: 2}, 16},
-		"its capacity is declared":        {Report{Window: 16, PeakRunning: 4, Queued: 2}, 16},
-	} {
-		servers := []Server{full, {Report: c.report}}
-		LimitGuesses(servers)
-		if got := servers[1].Window; got != c.want {
-			t.Errorf("%s: its window is %d, want %d", name, got, c.want)
-		}
 	}
 }
 

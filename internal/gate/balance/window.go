@@ -170,10 +170,6 @@ func (r Report) Ceiling() int {
 		window := max(r.Window, initialWindow)
 		return max(window, r.Unlimited) + window
 	}
-	// At a server with gauges, short requests may have filled a window of twice its capacity.
-	if r.Window > 0 && r.PeakRunning > 0 {
-		return r.Window + max(r.Window, 2*r.Capacity)
-	}
 	return 2 * r.Window
 }
 

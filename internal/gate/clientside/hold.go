@@ -113,7 +113,6 @@ func (g *Gate) awaitTarget(ctx context.Context, held *heldRequest, timeLeft time
 	startCheck := time.NewTicker(min(pool.QueueCheck, holdTime/2+1))
 	defer startCheck.Stop()
 
-	began := time.Now()
 	pauseOver := false
 	for {
 		if call.ClientLeft() {
@@ -132,9 +131,6 @@ func (g *Gate) awaitTarget(ctx context.Context, held *heldRequest, timeLeft time
 		rolesChanged := g.cfg.Cluster.RolesChanged()
 		dest, chooseErr := g.choose(call)
 		if chooseErr == nil && (pauseOver || !held.needsPause(dest, g.cfg.Node)) {
-			if dest.balanced && time.Since(began) >= pool.ReturnSkew {
-				g.pools[call.Group].EndOutage(ctx, g.HeldFor(call.Group))
-			}
 			return nil
 		}
 

@@ -20,7 +20,6 @@ const urgentChat = `{"priority":-1}`
 
 // countingServer is a vLLM with four slots, whose chats run until finish receives a value.
 type countingServer struct {
-	down          atomic.Bool
 	chats, urgent atomic.Int64
 	finish        chan struct{}
 }
@@ -49,7 +48,7 @@ func (s *countingServer) status() serverside.InstanceStatus {
 }
 
 // startTwoServers returns two such servers, and a function that sends chats through a third gate.
-func startTwoServers(t *testing.T, capacity int) (servers [2]*countingServer, send func(count int, body string)) {
+func startTwoServers(t *testing.T) (servers [2]*countingServer, send func(count int, body string)) {
 	t.Helper()
 	names := []string{"n1", "n2"}
 	pooled := func(c *proxy.Config) {
@@ -62,9 +61,8 @@ func startTwoServers(t *testing.T, capacity int) (servers [2]*countingServer, se
 		servers[i] = server
 		w.Add(name, server, pooled, gatetest.OfKind("vllm"), func(c *proxy.Config) {
 			c.Instances[0].Kind = "vllm"
-			c.Instances[0].Capacity = capacity
+			c.Instances[0].Capacity = 4
 			c.Instances[0].Status = server.status
-			c.Instances[0].Ready = func() bool { return !server.down.Load() }
 		})
 	}
 	entry := w.Add("entry", nil, pooled, gatetest.OfKind("vllm"))
@@ -80,7 +78,7 @@ func startTwoServers(t *testing.T, capacity int) (servers [2]*countingServer, se
 
 func TestQueue_ABurstOfUrgentRequestsUsesAllServers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		servers, send := startTwoServers(t, 4)
+		servers, send := startTwoServers(t)
 		send(12, "{}")
 		wait.Elapse(2 * time.Second)
 		servers[0].finish <- struct{}{}
@@ -89,25 +87,6 @@ func TestQueue_ABurstOfUrgentRequestsUsesAllServers(t *testing.T) {
 		send(6, urgentChat)
 		if first, second := servers[0].urgent.Load(), servers[1].urgent.Load(); first != 3 || second != 3 {
 			t.Errorf("the servers have %d and %d urgent requests", first, second)
-		}
-	})
-}
-
-func TestOutage_HeldRequestsReachALaterServer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		servers, send := startTwoServers(t, 0)
-		for _, server := range servers {
-			server.down.Store(true)
-		}
-		send(40, "{}")
-		for _, server := range servers {
-			wait.Elapse(3 * time.Second)
-			server.down.Store(false)
-		}
-
-		wait.Elapse(3 * time.Second)
-		if first, second := servers[0].chats.Load(), servers[1].chats.Load(); first != 20 || second != 20 {
-			t.Errorf("the servers have %d and %d requests", first, second)
 		}
 	})
 }

@@ -30,8 +30,6 @@ type Placement struct {
 	Gate   string
 	// WantsLoad asks for HeaderLoad.
 	WantsLoad bool
-	// Yields is set if the request has less than the default priority.
-	Yields bool
 	// Clients is how many clients were waiting at the sender when the request got its slot.
 	Clients int
 }
@@ -50,9 +48,6 @@ func (p Placement) Encode(gate string) string {
 	}
 	if p.WantsLoad {
 		query += "&load=1"
-	}
-	if p.Yields {
-		query += "&yields=1"
 	}
 	if p.Clients > 0 {
 		query += "&clients=" + strconv.Itoa(p.Clients)
@@ -89,8 +84,6 @@ func ReadPlacement(h http.Header) *Placement {
 			p.Waited = true
 		case "load":
 			p.WantsLoad = true
-		case "yields":
-			p.Yields = true
 		case "clients":
 			clients, _ := strconv.ParseUint(value, 10, 16)
 			p.Clients = int(clients)

@@ -13,7 +13,7 @@ func TestPlacement_IsAURLQuery(t *testing.T) {
 	for _, want := range []Placement{
 		{Gate: "n1"},
 		{Gate: unusual, Limit: 4, Model: unusual, Second: unusual, Conversation: unusual, WantsLoad: true},
-		{Gate: "n1", Waited: true, Yields: true, Clients: 3},
+		{Gate: "n1", Waited: true, Clients: 3},
 	} {
 		encoded := want.Encode(want.Gate)
 		query, err := url.ParseQuery(encoded)

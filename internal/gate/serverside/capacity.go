@@ -142,11 +142,6 @@ func (s *Server) detectOffer(ctx context.Context, channel upstream.Channel) {
 			offer.Variants = old.Variants
 		}
 		s.offer.Store(&offer)
-
-		baseModels := readBaseModels(body)
-		s.slots.mu.Lock()
-		s.slots.baseModels = baseModels
-		s.slots.mu.Unlock()
 	}
 }
 

@@ -69,8 +69,6 @@ func (s *Server) reportWithoutPace() balance.Report {
 	report.Window = s.declaredCapacity()
 	report.PeakRunning = max(s.slots.window.PeakRunning, status.Running)
 	report.Shared = s.slots.senders.Besides(exchange.LocalGate, now)
-	knowsPriorities := kinds.Of(s.Kind).Priority.Header != ""
-	report.Yields = knowsPriorities && s.slots.yields && report.Running > 0
 
 	// The models of requests from before a reload are not known, so they may be waiting for an adapter.
 	s.slots.inherited.observe(status, report.Running)
@@ -115,7 +113,6 @@ func (s *Server) adjustWindow(report *balance.Report, now time.Time) {
 		report.Capacity = 0
 		report.Window = 0
 		report.Mixed = true
-		report.OtherAdapters = s.slots.otherAdapters
 	case !fixed && learnedIsTighter:
 		report.Window = learned
 		report.Slots = s.slots.window.Slots

@@ -42,12 +42,6 @@ type slots struct {
 	senders balance.Clients
 	// lastMixed is when the server last had requests for several models.
 	lastMixed time.Time
-	// baseModels are the names that the server lists, without its adapters.
-	baseModels []string
-	// otherAdapters is balance.Report.OtherAdapters.
-	otherAdapters int
-	// yields is set if one of its requests has less than the default priority.
-	yields bool
 	// unlimited is balance.Report.Unlimited.
 	unlimited int
 	// inherited are the requests from before a reload.
@@ -239,7 +233,6 @@ func (s *Server) loadFrom(gate string) (load balance.Report) {
 // observeWork updates the window from the running attempts.
 func (s *Server) observeWork(running []*exchange.Attempt, now time.Time) {
 	mixed := namesSeveralModels(running)
-	yields := slices.ContainsFunc(running, func(attempt *exchange.Attempt) bool { return attempt.Yields })
 
 	s.slots.mu.Lock()
 	unlimited := 0
@@ -249,8 +242,6 @@ func (s *Server) observeWork(running []*exchange.Attempt, now time.Time) {
 			unlimited++
 		}
 	}
-	s.slots.yields = yields
-	s.slots.otherAdapters = countOtherAdapters(running, s.slots.baseModels)
 	s.slots.unlimited = unlimited
 	if mixed {
 		s.slots.lastMixed = now

@@ -53,7 +53,6 @@ func (s *Server) Enter(
 ) (*Visit, *protocol.Failure) {
 	visit := &Visit{server: s, request: attempt.Request, attempt: attempt, placement: placement}
 	if placement != nil {
-		attempt.Yields = placement.Yields
 		attempt.Clients = placement.Clients
 		attempt.Unlimited = placement.Limit == 0
 	}

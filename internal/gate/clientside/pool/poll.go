@@ -11,6 +11,7 @@ import (
 	"github.com/hastate/hastate/internal/gate/balance"
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/protocol"
+	"github.com/hastate/hastate/internal/gate/routing"
 )
 
 // The intervals at which a gate polls each member of a small pool. They grow with the pool, so that
@@ -23,9 +24,6 @@ const (
 	reportInterval = 250 * time.Millisecond
 	// idleInterval applies once the gate has had no request for that long.
 	idleInterval = 5 * time.Second
-	// sharedIdleAfter replaces that time if other gates use the pool too. Only polls show their load,
-	// and the next request of a chat needs to know it.
-	sharedIdleAfter = 30 * time.Second
 	// statusInterval is the longest interval at a gate that reports the pool's problems.
 	statusInterval = 15 * time.Second
 )
@@ -82,12 +80,8 @@ func (p *Pool) pollMember(node string, shortest, longest time.Duration) (started
 
 // inUse reports whether this gate has had a request for the pool lately, or has one queued.
 func (p *Pool) inUse(now time.Time) bool {
-	return p.idleFor(now) < idleInterval || p.queue.Len() > 0
-}
-
-// idleFor returns the time since a request last chose a server.
-func (p *Pool) idleFor(now time.Time) time.Duration {
-	return time.Duration(now.UnixNano() - p.lastUsed.Load())
+	idleFor := time.Duration(now.UnixNano() - p.lastUsed.Load())
+	return idleFor < idleInterval || p.queue.Len() > 0
 }
 
 // Refresh is the watcher's round: it serves the queue, polls the members, and updates the average
@@ -116,12 +110,27 @@ func (p *Pool) Refresh(now time.Time) (active bool) {
 	for _, server := range servers {
 		p.local.NoteAnsweredAfter(server.LongestAnswered)
 	}
-	followsOthers := p.idleFor(now) < sharedIdleAfter && balance.AnyShared(servers)
-	p.pollRound(servers, active || followsOthers)
+	p.pollRound(servers, active)
 	p.updateUsualSize(len(servers), elapsed)
 	p.updateAverageLoad(balance.Load(servers)+queued, elapsed)
 	return active
 }
+
+// updateUsualSize records that the pool has had so many servers for the time elapsed. One that stays
+// away for longer than a start may take is no longer expected: it was removed, or is a spare.
+func (p *Pool) updateUsualSize(present int, elapsed time.Duration) {
+	if present == 0 {
+		return
+	}
+	p.smallerFor += elapsed
+	if int64(present) >= p.usualSize.Load() || p.smallerFor > routing.MaxStartWait {
+		p.usualSize.Store(int64(present))
+		p.smallerFor = 0
+	}
+}
+
+// UsuallyHasSeveral reports whether several servers have lately worked at once.
+func (p *Pool) UsuallyHasSeveral() bool { return p.usualSize.Load() > 1 }
 
 // updateAverageLoad adds a sample to the exponential moving average. elapsed is the time since the
 // last one. It is capped, so that one sample after a long gap does not replace the average.

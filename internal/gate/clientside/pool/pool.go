@@ -4,7 +4,7 @@
 // gets.
 //
 // A [Pool] outlives requests. It polls the servers' gates for their reports (poll.go), says which
-// servers work (pool.go), remembers outages (outage.go), and lists its problems (status.go).
+// servers work (pool.go), and lists its problems (status.go).
 //
 // A [Request] is one request's search for a server (request.go). It narrows and orders the servers
 // (candidates.go), skips those whose errors rule them out (refusals.go), and takes a slot, for which
@@ -58,8 +58,6 @@ type Pool struct {
 	cursor atomic.Int64
 	// usualSize is the most servers that have lately worked at once. It includes those that restart.
 	usualSize atomic.Int64
-	// outageEnded is when a held request last got a server after an outage, in Unix nanoseconds.
-	outageEnded atomic.Int64
 	// sessionTurn counts the sessions, which go to the servers in turn.
 	sessionTurn atomic.Uint64
 
@@ -94,7 +92,6 @@ func New(cfg *exchange.Config, group string, local *serverside.Server, gates *pe
 	p.queue = queue.New(queue.Config{
 		Node:           cfg.Node,
 		Limit:          cfg.Limits.Held,
-		Recovering:     p.isRecovering,
 		RoundTrip:      func(node string) time.Duration { return gates.RoundTrip(node, group) },
 		ReportInterval: reportInterval,
 	})

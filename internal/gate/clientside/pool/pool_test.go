@@ -276,15 +276,13 @@ func TestBalance_RetriesPreferAnotherHost(t *testing.T) {
 	}
 }
 
-func TestPool_FollowsTheLoadOfOtherGatesBetweenRequests(t *testing.T) {
+func TestPool_FollowsTheLoadOnlyShortlyAfterARequest(t *testing.T) {
 	for name, c := range map[string]struct {
-		shared  bool
 		pause   time.Duration
 		follows bool
 	}{
-		"a pause in a chat": {true, 15 * time.Second, true},
-		"no other gate":     {false, 15 * time.Second, false},
-		"an idle gate":      {true, time.Minute, false},
+		"a short pause": {4 * time.Second, true},
+		"an idle gate":  {15 * time.Second, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			reports := map[string]balance.Report{}
@@ -294,7 +292,7 @@ func TestPool_FollowsTheLoadOfOtherGatesBetweenRequests(t *testing.T) {
 			// The load grows by one in each round.
 			missed := 0
 			for load := range int(c.pause / reportInterval) {
-				reports["n2"] = balance.Report{Accepting: true, Shared: c.shared, Running: load}
+				reports["n2"] = balance.Report{Accepting: true, Running: load}
 				wait.Elapse(reportInterval)
 				p.Refresh(time.Now())
 				synctest.Wait()

@@ -193,7 +193,6 @@ func (r *Request) assign(node string, servers []balance.Server) {
 	r.Weights = r.pool.expectedWeights(node, r.exchange.Info.ModelName)
 	// The members of a large pool are polled rarely, so their responses must report the load.
 	r.WantsLoad = len(servers) > smallPool
-	r.Yields = r.standing.Yields()
 
 	// The best of the other servers is the one whose cache is worth warming.
 	r.Second = ""
@@ -245,9 +244,9 @@ func (r *Request) limitAt(server balance.Server, all []balance.Server, mode stri
 		limit = server.Capacity
 	case r.Conversation != "":
 		limit = balance.Limit(all, server)
-	case server.Shared && len(r.full) == 0 && server.Running < balance.Slots(all, server):
+	case server.Shared && len(r.full) == 0 && server.Running < server.Slots:
 		// Another gate may have taken the last slot since the report.
-		limit = balance.Slots(all, server)
+		limit = server.Slots
 	default:
 		// Any other request needs no limit: it tries the least loaded server first, so the next
 		// one would be no better.

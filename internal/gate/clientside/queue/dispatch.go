@@ -35,17 +35,6 @@ func (q *Queue) Dispatch(servers []balance.Server) {
 	for i := range servers {
 		servers[i].Window = servers[i].Ceiling()
 	}
-	isUrgent := func(t *Ticket) bool { return t.hurries && overtakes(t) }
-	// One alone prefers a server that frees slots. Several need the slots of all servers.
-	isOnlyUrgent := func(t *Ticket) bool { return isUrgent(t) && !q.hasUrgentSlots() }
-	freesSlots := q.turnoverTest()
-	q.grant(servers, isOnlyUrgent, func(s balance.Server) bool { return hasFreeSlot(s) && freesSlots(s) })
-	q.grant(servers, isUrgent, hasFreeSlot)
-
-	// Ordinary requests that pass a batch leave the last slots to those with a higher priority.
-	for i := range servers {
-		servers[i].Window -= servers[i].Window / 8
-	}
 	q.grant(servers, overtakes, hasFreeSlot)
 }
 

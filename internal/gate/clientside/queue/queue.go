@@ -21,8 +21,6 @@ type Config struct {
 	Node string
 	// Limit is how many requests may wait.
 	Limit int
-	// Recovering reports whether more than the present servers are expected after an outage.
-	Recovering func(now time.Time, present int) bool
 	// RoundTrip returns the network's delay to a node and back.
 	RoundTrip func(node string) time.Duration
 	// ReportInterval is the time between two reports of a server.

@@ -41,9 +41,7 @@ func (q *Queue) HasRoom(servers []balance.Server) bool {
 func (q *Queue) adjustReports(servers []balance.Server) {
 	now := time.Now()
 	competing := q.clients.Several(now) || balance.AnyShared(servers)
-	awaitsServers := q.cfg.Recovering(now, len(servers))
 	hasAdapters := balance.AnyMixed(servers)
-	balance.LimitGuesses(servers)
 
 	for i := range servers {
 		server := &servers[i]
@@ -59,9 +57,9 @@ func (q *Queue) adjustReports(servers []balance.Server) {
 		}
 
 		// A window of 0 means that requests do not wait at this gate. No window applies in a pool
-		// with adapters. A learned one applies only while clients compete, or servers are about to
-		// return: otherwise the server's own queue is as fair, and never leaves it idle.
-		if server.Window == 0 || hasAdapters || (server.Learned && !competing && !awaitsServers) {
+		// with adapters. A learned one applies only while clients compete: otherwise the server's
+		// own queue is as fair, and never leaves it idle.
+		if server.Window == 0 || hasAdapters || (server.Learned && !competing) {
 			server.Window = 0
 			continue
 		}
