@@ -122,7 +122,7 @@ test-python: ## the Python package: ruff, mypy, its stubs, and pytest against re
 		"$$python" -m ruff check -q && "$$python" -m ruff format -q --diff && "$$python" -m mypy && \
 		"$$python" scripts/stubs.py --check && "$$python" -m pytest -q --kills $(KILLS) $(ARGS)
 
-test-python-oldest: ## pytest with the oldest supported Python, grpcio and protobuf
+test-python-oldest: ## pytest with the oldest supported Python and dependencies
 	go build -o bin/ ./cmd/hanode ./cmd/hactl
 	@python=$$(python/scripts/environment.sh oldest) && cd python && \
 		"$$python" -m pytest -q --kills $(KILLS) --ignore tests/test_package.py $(ARGS)

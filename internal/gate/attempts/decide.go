@@ -91,7 +91,7 @@ const (
 	Keep Action = iota
 	// Postpone leaves it running, but it can move in a moment.
 	Postpone
-	// Race leaves it running, and starts a second attempt elsewhere.
+	// Race leaves it running, and starts a hedge elsewhere.
 	Race
 	// Move cancels it, and the request continues elsewhere.
 	Move
@@ -107,9 +107,9 @@ type State struct {
 	LastTry bool
 	// Alternative is set if another server could take the request without a long wait.
 	Alternative bool
-	// Racing is set if a second attempt is running.
+	// Racing is set if a hedge is running.
 	Racing bool
-	// Second is set if this is that second attempt.
+	// Second is set if this is that hedge.
 	Second bool
 	// SurvivesDemotion is set if the local server keeps working on its requests when it is demoted.
 	SurvivesDemotion bool

@@ -69,9 +69,9 @@ func (g *Gate) runAttempt(
 		return nil, failure
 	}
 
-	// A second attempt stops here, and keeps the response. The client's call checks it if it adopts
+	// A hedge stops here, and keeps the response. The client's call checks it if it adopts
 	// it.
-	if call.isSecondAttempt() {
+	if call.isHedge() {
 		return res, call.prefetch(req, res)
 	}
 
@@ -175,7 +175,7 @@ func (g *Gate) send(call *call, dest target, req *http.Request) (*http.Response,
 		return nil, failure
 	}
 
-	// A second attempt may have sent the same request already.
+	// A hedge may have sent the same request already.
 	if res := call.takePrefetched(req); res != nil {
 		return res, nil
 	}

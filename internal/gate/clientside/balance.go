@@ -64,7 +64,7 @@ func (c *call) Rival() (string, bool) { return c.rivalNode, c.rival != nil && c.
 // nextTarget returns the target of a client's next attempt. It waits while the request's pool is
 // full.
 func (g *Gate) nextTarget(call *call, out *http.Request) (target, *protocol.Failure) {
-	if dest, failure, decided := call.adoptSecond(); decided {
+	if dest, failure, decided := call.adoptHedge(); decided {
 		return dest, failure
 	}
 
@@ -100,7 +100,7 @@ func (g *Gate) nextTarget(call *call, out *http.Request) (target, *protocol.Fail
 // awaitSlot is pool.Request.AwaitSlot, and records how long the request has waited.
 func (c *call) awaitSlot(ctx context.Context) (node string, _ *protocol.Failure) {
 	began := time.Now()
-	hadTurn := c.Result.Retries > 0 || c.resuming() || c.isSecondAttempt()
+	hadTurn := c.Result.Retries > 0 || c.resuming() || c.isHedge()
 	node, failure := c.balancing.AwaitSlot(ctx, hadTurn, c.checkQueued)
 	c.Result.Queued += time.Since(began)
 	c.history.noteWait(time.Since(began))
@@ -115,7 +115,7 @@ func (c *call) checkQueued(outlook pool.Outlook) (stay bool, _ *protocol.Failure
 	}
 
 	// A client's request that has had no attempt yet may move to newer routes.
-	mayStartOver := c.attempt == nil && !c.isSecondAttempt()
+	mayStartOver := c.attempt == nil && !c.isHedge()
 	if rerouted := c.Rerouted(); rerouted != nil && mayStartOver {
 		return false, rerouted
 	}

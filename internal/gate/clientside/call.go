@@ -38,9 +38,9 @@ type call struct {
 	// wasShed is set once a gate that is short of CPU has refused the request.
 	wasShed bool
 
-	// budget decides whether the request may run again. A second attempt uses its parent's.
+	// budget decides whether the request may run again. A hedge uses its parent's.
 	budget attempts.Budget
-	// history has the failed attempts, for the log. A second attempt uses its parent's.
+	// history has the failed attempts, for the log. A hedge uses its parent's.
 	history history
 	// pause is the latest pause before a retry at the same target. Each hold doubles it.
 	pause time.Duration
@@ -64,12 +64,12 @@ type call struct {
 	failureNoted bool
 	// firstAttempt is the memory for the first attempt. It saves an allocation.
 	firstAttempt exchange.Attempt
-	// prefetched is the response that a second attempt has for the current one, or nil.
+	// prefetched is the response that a hedge has for the current one, or nil.
 	prefetched *prefetched
 
-	// parent is nil unless this call belongs to a second attempt. It is then the client's call.
+	// parent is nil unless this call belongs to a hedge. It is then the client's call.
 	parent *call
-	// rival is the attempt that a second attempt races.
+	// rival is the attempt that a hedge races.
 	rival *exchange.Attempt
 	// rivalNode is the node at which rival runs.
 	rivalNode string
@@ -82,9 +82,9 @@ type call struct {
 	lastTry bool
 	// stream is nil unless the response can outlive its attempt.
 	stream *resumable
-	// second races the latest attempt, or is nil.
-	second *secondAttempt
-	// nextRace is the earliest time for another second attempt.
+	// hedge races the latest attempt, or is nil.
+	hedge *hedge
+	// nextRace is the earliest time for another hedge.
 	nextRace time.Time
 	// escaped is set once the stream has left a server that had not begun to continue it.
 	escaped bool
@@ -96,8 +96,8 @@ func callOf(request *exchange.Exchange) *call {
 	return owner
 }
 
-// isSecondAttempt reports whether the call belongs to a second attempt, and not to the client.
-func (c *call) isSecondAttempt() bool { return c.parent != nil }
+// isHedge reports whether the call belongs to a hedge, and not to the client.
+func (c *call) isHedge() bool { return c.parent != nil }
 
 // needsNoLease reports whether a pool or a fallback target may serve the request.
 func (c *call) needsNoLease() bool { return c.alternatives != nil }
@@ -109,7 +109,7 @@ func (c *call) resuming() bool { return c.stream != nil }
 // beginAttempt starts the next attempt and returns its context. If the target is local, the server
 // must admit the attempt. The caller ends the attempt even if that fails.
 func (c *call) beginAttempt(ctx context.Context, dest target, method string) (context.Context, *protocol.Failure) {
-	// A second attempt that has won its race is already running, and is in the table.
+	// A hedge that has won its race is already running, and is in the table.
 	if adopted := c.prefetched; adopted != nil {
 		c.setAttempt(adopted.attempt, dest)
 		return adopted.ctx, nil
@@ -183,7 +183,7 @@ func (c *call) End() {
 	c.Spans.EndAttempt()
 	c.visit.End()
 	if c.attempt != nil {
-		// newSecondAttempt holds mu while it reads the state of a request whose attempt is active.
+		// newHedge holds mu while it reads the state of a request whose attempt is active.
 		c.mu.Lock()
 		c.attempt.End()
 		c.mu.Unlock()
@@ -232,7 +232,7 @@ func (c *call) Handle(attempt *exchange.Attempt, event exchange.Event) attempts.
 	case !attempt.Active():
 		// Apply leaves it alone.
 	case !current:
-		// This is a second attempt, which the request can do without.
+		// This is a hedge, which the request can do without.
 		state.Recovery = attempts.Resend
 		state.Second = true
 		// It leaves a draining server as its stream would.

@@ -59,7 +59,7 @@ func TestRace_EndsWhenTheFirstServerRecovers(t *testing.T) {
 			request, _ := newWaitingCall(t, nil)
 			other := request.fork("")
 			_, _ = other.beginAttempt(t.Context(), request.member("n2"), http.MethodPost)
-			request.second = &secondAttempt{
+			request.hedge = &hedge{
 				call:         other,
 				first:        request.attempt,
 				waitingSince: request.attempt.WaitingSince(),
@@ -69,7 +69,7 @@ func TestRace_EndsWhenTheFirstServerRecovers(t *testing.T) {
 
 			wait.Elapse(time.Minute)
 			endNeedlessRace(request.attempt, inTrouble)
-			if continues := request.second != nil; continues != inTrouble {
+			if continues := request.hedge != nil; continues != inTrouble {
 				t.Errorf("the first server is in trouble: %v, and the race continues: %v", inTrouble, continues)
 			}
 		})

@@ -49,7 +49,7 @@
 // Events also come from the local server's lease and from drains. They all arrive in call.Handle,
 // which may cancel the attempt. The request's goroutine then sees a failure and retries.
 //
-// For a request on a silent or stalled server, the watcher may start a second attempt, which has a
+// For a request on a silent or stalled server, the watcher may start a hedge, which has a
 // goroutine and a call of its own (race.go, prefetch.go, ADR 24). stall.go says which requests get
 // one in a stall.
 //
@@ -58,7 +58,7 @@
 //   - resumable.mu guards the state of a stream. It is taken before call.mu: see
 //     call.lockWithStream.
 //   - call.mu guards what events read of a request.
-//   - history.mu guards a request's failed attempts, to which its second attempt adds too.
+//   - history.mu guards a request's failed attempts, to which its hedge adds too.
 //   - Gate.holdMu makes checking and raising the number of held requests one step.
 //   - The lock of capability.Cache may be taken while resumable.mu is held.
 //

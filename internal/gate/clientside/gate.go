@@ -44,7 +44,7 @@ type Gate struct {
 	fallbackURLs *fallbackurl.Sender
 	// probes finds out what the servers can continue.
 	probes *capability.Cache
-	// background has the goroutines of second attempts and of parseAhead.
+	// background has the goroutines of hedges and of parseAhead.
 	background sync.WaitGroup
 	// held counts the requests that wait for a primary.
 	held atomic.Int64

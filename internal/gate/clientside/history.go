@@ -26,7 +26,7 @@ const maxLoggedAttempts = 16
 
 // history is what went wrong with a request, for the log of its client's gate.
 type history struct {
-	// mu guards the fields below, because a second attempt adds to them too.
+	// mu guards the fields below, because a hedge adds to them too.
 	mu       sync.Mutex
 	failures []failedAttempt
 	// anyStarted is set once an attempt has failed that a server may have begun. If the request

@@ -59,7 +59,7 @@ func (g *Gate) hold(ctx context.Context, call *call, failed target, failure *pro
 		racing := call.racing()
 		call.mu.Unlock()
 		if racing {
-			return nil // its second attempt may have the response already
+			return nil // its hedge may have the response already
 		}
 		if allowance.Held >= holdTime {
 			return g.holdTimeout(call, failure)
@@ -121,7 +121,7 @@ func (g *Gate) awaitTarget(ctx context.Context, held *heldRequest, timeLeft time
 		}
 
 		// Only a client's request that no server has started may move to newer routes.
-		mayStartOver := !held.failure.Started && !call.resuming() && !call.isSecondAttempt()
+		mayStartOver := !held.failure.Started && !call.resuming() && !call.isHedge()
 		if rerouted := call.Rerouted(); rerouted != nil && mayStartOver {
 			return rerouted
 		}
@@ -181,7 +181,7 @@ func (g *Gate) extendHoldIfStarting(call *call) bool {
 	if starting {
 		starting = call.extendHold()
 	}
-	if call.KeepAlive != nil && !call.isSecondAttempt() && !call.resuming() {
+	if call.KeepAlive != nil && !call.isHedge() && !call.resuming() {
 		// A keep-alive may send the response headers only once the client has waited for a whole
 		// hold time, and a server is still starting.
 		mayBeginResponse := starting && time.Since(call.Began) >= g.cfg.Limits.HoldTime

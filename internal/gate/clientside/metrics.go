@@ -47,7 +47,7 @@ func (g *Gate) initMetrics() {
 	)
 	m.races = g.newCounter(
 		"hastate_gate_races_total",
-		"Second attempts for requests on a silent host or a stalled server, "+
+		"Hedges for requests on a silent host or a stalled server, "+
 			"and for resumed streams in a server's queue, by whether their response was used or discarded.",
 		"result",
 	)

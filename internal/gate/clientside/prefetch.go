@@ -17,9 +17,9 @@ import (
 	"github.com/hastate/hastate/internal/gate/upstream"
 )
 
-// prefetched is the response that a second attempt got, until the client's call takes it.
+// prefetched is the response that a hedge got, until the client's call takes it.
 type prefetched struct {
-	// attempt is the second attempt's entry in the table.
+	// attempt is the hedge's entry in the table.
 	attempt *exchange.Attempt
 	// ctx is the context of that attempt.
 	ctx context.Context
@@ -28,7 +28,7 @@ type prefetched struct {
 	digest [sha256.Size]byte
 }
 
-// prefetch keeps the response of a second attempt, and waits for its first output. Only a response
+// prefetch keeps the response of a hedge, and waits for its first output. Only a response
 // with status 200 can win the race.
 func (c *call) prefetch(req *http.Request, res *http.Response) *protocol.Failure {
 	// Store the response before any failure is returned, so that End closes it.
@@ -75,7 +75,7 @@ func awaitOutput(res *http.Response, stream *dialect.Dialect) *protocol.Failure 
 	return nil
 }
 
-// takePrefetched returns the second attempt's response, if there is one and its request was the
+// takePrefetched returns the hedge's response, if there is one and its request was the
 // same as req. It discards a response to another request.
 func (c *call) takePrefetched(req *http.Request) *http.Response {
 	if c.prefetched == nil {
@@ -90,7 +90,7 @@ func (c *call) takePrefetched(req *http.Request) *http.Response {
 	return res
 }
 
-// discardPrefetched closes the second attempt's response, if there is one.
+// discardPrefetched closes the hedge's response, if there is one.
 func (c *call) discardPrefetched() {
 	if c.prefetched != nil {
 		_ = c.prefetched.res.Body.Close() // it is not wanted

@@ -12,7 +12,7 @@ import (
 )
 
 // promptChecks has a server's responses to the requests that check the prompt of a continuation.
-// A continuation is built again if the server was full, and when a second attempt is adopted.
+// A continuation is built again if the server was full, and when a hedge is adopted.
 // Asking again would take several round trips, in which other requests fill the server.
 type promptChecks struct {
 	server target
@@ -34,7 +34,7 @@ type promptCheck struct {
 // is model. It repeats no request that this server has just answered for the stream.
 func (r *resumable) promptChecker(dest target, model string, attempt *http.Request) prefill.Post {
 	checks := &r.promptChecks
-	// A server that is responding to a second attempt has not restarted, however long that took.
+	// A server that is responding to a hedge has not restarted, however long that took.
 	outdated := time.Since(checks.began) >= capability.RecentAge && r.call.prefetched == nil
 	if checks.server != dest || checks.model != model || outdated {
 		r.setPromptChecks(promptChecks{

@@ -13,15 +13,15 @@ import (
 	"github.com/hastate/hastate/internal/gate/protocol"
 )
 
-// raceRetry is the time between two tries to start a second attempt.
+// raceRetry is the time between two tries to start a hedge.
 const raceRetry = 250 * time.Millisecond
 
-// secondAttempt races the first attempt of a request whose host is silent or whose server is
+// hedge races the first attempt of a request whose host is silent or whose server is
 // ejected for a stall. It gets as far as the first output of a response. If the first attempt has delivered
 // none by then, the first is canceled, and the request's usual retry finds the response already
 // there.
-type secondAttempt struct {
-	// call is the second attempt's own. Its parent is the client's call.
+type hedge struct {
+	// call is the hedge's own. Its parent is the client's call.
 	call *call
 	// first is the attempt that it races.
 	first *exchange.Attempt
@@ -31,14 +31,14 @@ type secondAttempt struct {
 	stream *resumable
 	// cause is what is wrong with the first attempt.
 	cause error
-	// mayWait lets the second attempt queue, with priority, when all servers are full.
+	// mayWait lets the hedge queue, with priority, when all servers are full.
 	mayWait bool
 
 	ctx    context.Context
 	cancel context.CancelFunc
 	// won is unbuffered. A send on it hands call over to the request's goroutine.
 	won chan struct{}
-	// lost is closed if the second attempt ends in any other way.
+	// lost is closed if the hedge ends in any other way.
 	lost chan struct{}
 }
 
@@ -49,20 +49,20 @@ type movedError struct{ error }
 // Is makes errors.Is treat the error as exchange.ErrMoved.
 func (movedError) Is(target error) bool { return target == exchange.ErrMoved }
 
-// racing reports whether a second attempt may still win. The caller holds mu.
+// racing reports whether a hedge may still win. The caller holds mu.
 func (c *call) racing() bool {
-	if c.second == nil {
+	if c.hedge == nil {
 		return false
 	}
 	select {
-	case <-c.second.lost:
+	case <-c.hedge.lost:
 		return false
 	default:
 		return true
 	}
 }
 
-// isRacedBy reports whether a running attempt is the request's second one.
+// isRacedBy reports whether a running attempt is the request's hedge.
 func (c *call) isRacedBy(attempt *exchange.Attempt) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -106,7 +106,7 @@ func (c *call) stillWaiting(attempt *exchange.Attempt, since int64) bool {
 }
 
 // escape moves a stream away from a server that is to continue it, and has not responded yet. Such
-// an attempt cannot be raced: the stream is between two servers, or it is the second attempt itself.
+// an attempt cannot be raced: the stream is between two servers, or it is the hedge itself.
 // It does so once, because the stream's own prompt may be what stalls each server. escape reports
 // whether it has canceled the attempt.
 func (c *call) escape(attempt *exchange.Attempt, cause error, terms raceTerms) bool {
@@ -127,19 +127,19 @@ func (c *call) escape(attempt *exchange.Attempt, cause error, terms raceTerms) b
 	return true
 }
 
-// newSecondAttempt returns a second attempt that races first, or nil if the request may have none
-// now. cause is what is wrong with first. The caller runs the second attempt.
-func (g *Gate) newSecondAttempt(first *exchange.Attempt, now time.Time, cause error, mayWait bool) *secondAttempt {
+// newHedge returns a hedge that races first, or nil if the request may have none
+// now. cause is what is wrong with first. The caller runs the hedge.
+func (g *Gate) newHedge(first *exchange.Attempt, now time.Time, cause error, mayWait bool) *hedge {
 	parent := callOf(first.Request)
 	since := first.WaitingSince()
 	stream, unlock := parent.lockWithStream()
 	defer unlock()
 
-	// A request has one second attempt at a time, with a pause between two.
-	if parent.second != nil || now.Before(parent.nextRace) {
+	// A request has one hedge at a time, with a pause between two.
+	if parent.hedge != nil || now.Before(parent.nextRace) {
 		return nil
 	}
-	// A second attempt may be lost too, so the request needs a retry to spare.
+	// A hedge may be lost too, so the request needs a retry to spare.
 	if parent.allowance().LastTry() || !parent.stillWaiting(first, since) {
 		return nil
 	}
@@ -151,7 +151,7 @@ func (g *Gate) newSecondAttempt(first *exchange.Attempt, now time.Time, cause er
 		return nil
 	}
 
-	second := &secondAttempt{
+	hedge := &hedge{
 		call:         parent.fork(g.cfg.Node),
 		first:        first,
 		waitingSince: since,
@@ -161,13 +161,13 @@ func (g *Gate) newSecondAttempt(first *exchange.Attempt, now time.Time, cause er
 		won:          make(chan struct{}),
 		lost:         make(chan struct{}),
 	}
-	second.ctx, second.cancel = context.WithCancel(parent.out.Context())
-	parent.second = second
+	hedge.ctx, hedge.cancel = context.WithCancel(parent.out.Context())
+	parent.hedge = hedge
 	parent.nextRace = now.Add(raceRetry)
-	return second
+	return hedge
 }
 
-// fork returns the call for a second attempt that races the current one. It shares the request
+// fork returns the call for a hedge that races the current one. It shares the request
 // body, and has its own copy of what an attempt changes. self is this node. The caller holds the
 // locks of lockWithStream.
 func (c *call) fork(self string) *call {
@@ -196,32 +196,32 @@ func (c *call) fork(self string) *call {
 	return child
 }
 
-// run makes the second attempt. It returns when the request has adopted it, or when it has lost.
-func (s *secondAttempt) run(gate *Gate) {
-	call := s.call
+// run makes the hedge. It returns when the request has adopted it, or when it has lost.
+func (h *hedge) run(gate *Gate) {
+	call := h.call
 	parent := call.parent
 	defer call.Copies.Release()
 
-	failure := s.send(gate)
+	failure := h.send(gate)
 	// Started means that a server may have run the request, and Final usually that it responded
 	// with an error.
 	reachedServer := failure == nil || failure.Started || failure.Final
 	escaped := errors.Is(call.Cause(), exchange.ErrMoved)
 	// The attempt broke off by itself, and was not canceled by this gate.
-	serverFailed := failure != nil && failure.Started && s.ctx.Err() == nil && !escaped
+	serverFailed := failure != nil && failure.Started && h.ctx.Err() == nil && !escaped
 
 	// With a response, end the race. Either the request adopts the response, or ctx is canceled.
 	if failure == nil {
-		s.finishRace()
+		h.finishRace()
 		select {
-		case s.won <- struct{}{}:
+		case h.won <- struct{}{}:
 			gate.metrics.races.Add(1, call.Group, "used")
 			return
-		case <-s.ctx.Done():
+		case <-h.ctx.Done():
 		}
 	}
 
-	// The second attempt has failed or lost the race.
+	// The hedge has failed or lost the race.
 	if serverFailed {
 		gate.noteFailure(call, call.target, failure.Reason, failure.Started)
 
@@ -232,36 +232,36 @@ func (s *secondAttempt) run(gate *Gate) {
 		}
 	}
 	call.End()
-	s.cancel()
+	h.cancel()
 	if reachedServer {
 		gate.metrics.races.Add(1, call.Group, "discarded")
 	}
 
-	// Make way for another second attempt, unless that would fail in the same way.
+	// Make way for another hedge, unless that would fail in the same way.
 	mayTryAgain := failure == nil || !failure.Final
 	parent.mu.Lock()
-	if parent.second == s && mayTryAgain {
-		parent.second = nil
+	if parent.hedge == h && mayTryAgain {
+		parent.hedge = nil
 	}
 	parent.mu.Unlock()
-	close(s.lost)
+	close(h.lost)
 }
 
-// send returns nil when the second attempt has a response, which is then in call.prefetched. It
+// send returns nil when the hedge has a response, which is then in call.prefetched. It
 // needs a slot like any request, so that an overloaded pool gets no extra load.
-func (s *secondAttempt) send(gate *Gate) (failure *protocol.Failure) {
-	call := s.call
+func (h *hedge) send(gate *Gate) (failure *protocol.Failure) {
+	call := h.call
 	// A panic ends only this attempt, as net/http does for a handler.
 	defer func() {
 		if recovered := recover(); recovered != nil {
-			gate.cfg.Log.Error("panic in a second attempt", "group", call.Group, "error", recovered)
+			gate.cfg.Log.Error("panic in a hedge", "group", call.Group, "error", recovered)
 			failure = &protocol.Failure{Final: true}
 		}
 	}()
 
-	out := call.out.WithContext(s.ctx)
+	out := call.out.WithContext(h.ctx)
 	for {
-		dest, ok := s.takeSlot()
+		dest, ok := h.takeSlot()
 		if !ok {
 			// The failure is neither started nor final, so the watcher may try again later.
 			return &protocol.Failure{}
@@ -274,54 +274,54 @@ func (s *secondAttempt) send(gate *Gate) (failure *protocol.Failure) {
 	}
 }
 
-// takeSlot returns the target at which the second attempt has a slot, or false if it gets none.
-func (s *secondAttempt) takeSlot() (target, bool) {
-	node, ok := s.call.balancing.Choose()
+// takeSlot returns the target at which the hedge has a slot, or false if it gets none.
+func (h *hedge) takeSlot() (target, bool) {
+	node, ok := h.call.balancing.Choose()
 	if !ok {
 		return target{}, false
 	}
-	if s.call.balancing.TakeSlot(node) {
-		return s.call.member(node), true
+	if h.call.balancing.TakeSlot(node) {
+		return h.call.member(node), true
 	}
-	if !s.mayWait {
+	if !h.mayWait {
 		return target{}, false
 	}
-	node, _ = s.call.awaitSlot(s.ctx)
+	node, _ = h.call.awaitSlot(h.ctx)
 	if node == "" { // it has left the queue without a slot
 		return target{}, false
 	}
-	return s.call.member(node), true
+	return h.call.member(node), true
 }
 
-// finishRace decides the race once the second attempt has a response. It cancels the first attempt
-// if that is still waiting, and otherwise the second.
-func (s *secondAttempt) finishRace() {
-	parent := s.call.parent
+// finishRace decides the race once the hedge has a response. It cancels the first attempt
+// if that is still waiting, and otherwise the hedge.
+func (h *hedge) finishRace() {
+	parent := h.call.parent
 	stream, unlock := parent.lockWithStream()
 	defer unlock()
 
 	// The race is void if this attempt was dropped, or if the first has begun a stream since.
-	unchanged := parent.second == s && stream == s.stream
-	if !unchanged || !parent.stillWaiting(s.first, s.waitingSince) {
-		parent.dropSecond(s.first)
+	unchanged := parent.hedge == h && stream == h.stream
+	if !unchanged || !parent.stillWaiting(h.first, h.waitingSince) {
+		parent.dropHedge(h.first)
 		return
 	}
 	if stream != nil {
 		stream.active = false // the first server's output must not reach the client anymore
 	}
-	s.first.Cancel(movedError{s.cause})
+	h.first.Cancel(movedError{h.cause})
 }
 
-// dropSecond cancels the second attempt that races first. It does nothing if first has ended,
-// because the request then needs the second attempt. The caller holds mu.
-func (c *call) dropSecond(first *exchange.Attempt) {
-	if c.second != nil && c.second.first == first && first.Active() {
-		c.second.cancel()
-		c.second = nil
+// dropHedge cancels the hedge that races first. It does nothing if first has ended,
+// because the request then needs the hedge. The caller holds mu.
+func (c *call) dropHedge(first *exchange.Attempt) {
+	if c.hedge != nil && c.hedge.first == first && first.Active() {
+		c.hedge.cancel()
+		c.hedge = nil
 	}
 }
 
-// endNeedlessRace cancels the second attempt that races first, if first has delivered something or
+// endNeedlessRace cancels the hedge that races first, if first has delivered something or
 // its server is no longer in trouble.
 func endNeedlessRace(first *exchange.Attempt, inTrouble bool) {
 	call := callOf(first.Request)
@@ -332,36 +332,36 @@ func endNeedlessRace(first *exchange.Attempt, inTrouble bool) {
 	call.mu.Lock()
 	defer call.mu.Unlock()
 	// Each delivery ends the attempt's current wait.
-	if call.second != nil && (!inTrouble || first.WaitingSince() != call.second.waitingSince) {
-		call.dropSecond(first)
+	if call.hedge != nil && (!inTrouble || first.WaitingSince() != call.hedge.waitingSince) {
+		call.dropHedge(first)
 	}
 }
 
-// adoptSecond waits for the second attempt after the first has failed. It returns its target if it
+// adoptHedge waits for the hedge after the first has failed. It returns its target if it
 // has won, or a failure if it has failed too and no attempt may follow. Otherwise decided is false,
 // and the caller chooses a target as usual.
-func (c *call) adoptSecond() (_ target, _ *protocol.Failure, decided bool) {
+func (c *call) adoptHedge() (_ target, _ *protocol.Failure, decided bool) {
 	c.mu.Lock()
-	second := c.second
-	c.second = nil
+	hedge := c.hedge
+	c.hedge = nil
 	c.mu.Unlock()
-	if second == nil {
+	if hedge == nil {
 		return target{}, nil, false
 	}
 
 	select {
-	case <-second.won:
+	case <-hedge.won:
 		// Take over its slot and its response. The next attempt finds that in c.prefetched.
-		winner := second.call
+		winner := hedge.call
 		c.balancing.Adopt(winner.balancing)
 		c.visit = winner.visit
 		c.prefetched = winner.prefetched
-		if second.stream != nil {
-			second.stream.setPromptChecks(winner.stream.promptChecks)
-			second.stream.nextProbe = winner.stream.nextProbe
+		if hedge.stream != nil {
+			hedge.stream.setPromptChecks(winner.stream.promptChecks)
+			hedge.stream.nextProbe = winner.stream.nextProbe
 		}
 		return winner.target, nil, true
-	case <-second.lost:
+	case <-hedge.lost:
 	}
 
 	if c.allowance().MayRun() {

@@ -263,7 +263,7 @@ func (r *resumable) prepare(dest target, req *http.Request) *protocol.Failure {
 
 	// Find out what this server can continue. Without probe fields, that does not matter.
 	if fields := r.splicer.ProbeFields(); fields != "" && r.splicer.Delivered() {
-		// A server that has responded to a second attempt may take no further requests by now.
+		// A server that has responded to a hedge may take no further requests by now.
 		responded := call.prefetched != nil && r.nextProbe != nil
 		subject := gate.probeSubject(call, dest, r.request, fields)
 		if !responded || !r.nextProbe.Examines(subject) {

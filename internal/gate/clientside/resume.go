@@ -98,7 +98,7 @@ type resumable struct {
 // parseAhead parses a long request in the background while its server reads the prompt, so that the
 // first event does not wait for that. It does nothing if the request was parsed before.
 func (g *Gate) parseAhead(call *call) {
-	if call.parsed != nil || call.isSecondAttempt() {
+	if call.parsed != nil || call.isHedge() {
 		return
 	}
 	mayResume := call.resendAllowed && call.Info.Streams
@@ -266,12 +266,12 @@ func (r *resumable) keepAlive() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	// A second attempt continues from what the client had when that began.
+	// A hedge continues from what the client had when that began.
 	r.call.mu.Lock()
 	racing := r.call.racing()
 	latest := r.call
 	if racing {
-		latest = r.call.second.call
+		latest = r.call.hedge.call
 	}
 	r.call.mu.Unlock()
 

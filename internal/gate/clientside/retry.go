@@ -68,7 +68,7 @@ func (c *call) repeatable() bool {
 }
 
 // original returns the client's call, which has the budget and the history. That is c itself,
-// unless c belongs to a second attempt.
+// unless c belongs to a hedge.
 func (c *call) original() *call {
 	if c.parent != nil {
 		return c.parent

@@ -11,7 +11,7 @@ import (
 	"github.com/hastate/hastate/internal/gate/exchange"
 )
 
-// raceStalled starts second attempts for the requests at a server that is ejected for a stall.
+// raceStalled starts hedges for the requests at a server that is ejected for a stall.
 // others are the servers that work.
 func (g *Gate) raceStalled(
 	members *pool.Pool,

@@ -222,7 +222,7 @@ func (g *Gate) checkMember(members *pool.Pool, server attempts.Server, running [
 
 	switch {
 	case silent:
-		// While the gate is only late, second attempts take only free slots. Once it is lost, they
+		// While the gate is only late, hedges take only free slots. Once it is lost, they
 		// may queue.
 		if members.ConfirmSilence(server.Node, others) {
 			g.race(running, now, attempts.Silent, raceTerms{
@@ -247,7 +247,7 @@ func leaveDraining(members *pool.Pool, running []*exchange.Attempt, report balan
 	}
 }
 
-// raceTerms says which requests get second attempts, and how those can get a slot in the pool.
+// raceTerms says which requests get hedges, and how those can get a slot in the pool.
 type raceTerms struct {
 	// minWait is how long the first attempt must have waited.
 	minWait time.Duration
@@ -261,7 +261,7 @@ type raceTerms struct {
 	canContinue func(request *exchange.Exchange, model routing.Served) bool
 }
 
-// race starts second attempts for those requests of this gate's clients that wait for a server. why
+// race starts hedges for those requests of this gate's clients that wait for a server. why
 // is attempts.Silent or attempts.Stalled.
 func (g *Gate) race(running []*exchange.Attempt, now time.Time, why attempts.Event, terms raceTerms) {
 	canGetSlot := terms.mayWait || terms.hasRoom
@@ -286,8 +286,8 @@ func (g *Gate) race(running []*exchange.Attempt, now time.Time, why attempts.Eve
 		if action != attempts.Race {
 			continue
 		}
-		if second := g.newSecondAttempt(attempt, now, exchange.Causes[why], terms.mayWait); second != nil {
-			g.background.Go(func() { second.run(g) })
+		if hedge := g.newHedge(attempt, now, exchange.Causes[why], terms.mayWait); hedge != nil {
+			g.background.Go(func() { hedge.run(g) })
 		}
 	}
 }

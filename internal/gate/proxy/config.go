@@ -213,7 +213,7 @@ type Limits struct {
 	HoldTime time.Duration
 	// KeptBytes is the memory for all buffered requests and output, with their copies.
 	KeptBytes int64
-	// KeptBody is the largest body that is buffered in memory for a second attempt.
+	// KeptBody is the largest body that is buffered in memory for a retry or a hedge.
 	KeptBody int64
 	// SpoolBytes is the disk space for all uploads that do not fit in memory.
 	SpoolBytes int64

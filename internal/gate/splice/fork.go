@@ -4,7 +4,7 @@ package splice
 
 import "slices"
 
-// Fork returns a copy of the stream for a second attempt. Next on the copy builds the request that
+// Fork returns a copy of the stream for a hedge. Next on the copy builds the request that
 // would resume this stream, without changing this stream. The copy may be used concurrently with
 // it, but must not receive events.
 func (s *Stream) Fork() *Stream {

@@ -99,7 +99,7 @@ func (r *Request) fitting(servers []balance.Server) []balance.Server {
 		servers = r.prefer(servers, func(s balance.Server) bool { return !s.Lacks(model) })
 	}
 
-	// A second attempt needs another server that works. It prefers another host, because the other
+	// A hedge needs another server that works. It prefers another host, because the other
 	// servers of a host are likely to hang with the first.
 	if rival, racing := r.attempts.Rival(); racing {
 		servers = only(servers, func(s balance.Server) bool { return p.isWorking(s) && s.Node != rival })

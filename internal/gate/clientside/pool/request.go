@@ -59,8 +59,8 @@ type Request struct {
 	// out is the request that each attempt starts from.
 	out      *http.Request
 	attempts Attempts
-	// isSecond is set for a second attempt.
-	isSecond bool
+	// isHedge is set for a hedge.
+	isHedge bool
 	// key determines the order in which the request prefers the servers.
 	key balance.Key
 	// full are the nodes that have refused the request for lack of room, the latest last.
@@ -92,28 +92,28 @@ func (p *Pool) NewRequest(request *exchange.Exchange, out *http.Request, attempt
 	return r
 }
 
-// Fork returns the state of a second attempt, which makes its own search for a slot.
+// Fork returns the state of a hedge, which makes its own search for a slot.
 func (r *Request) Fork(request *exchange.Exchange, attempts Attempts) *Request {
-	second := &Request{
+	hedge := &Request{
 		Placement: r.Placement,
 		pool:      r.pool,
 		exchange:  request,
 		out:       r.out,
 		attempts:  attempts,
-		isSecond:  true,
+		isHedge:   true,
 		key:       r.key,
 		refusals:  r.refusals,
 	}
-	second.Waited = false
-	return second
+	hedge.Waited = false
+	return hedge
 }
 
-// Adopt takes over the placement and the slot of a second attempt that has won its race.
-func (r *Request) Adopt(second *Request) {
-	r.Placement = second.Placement
-	r.full = second.full
-	r.choice = second.choice
-	r.slot = second.slot
+// Adopt takes over the placement and the slot of a hedge that has won its race.
+func (r *Request) Adopt(hedge *Request) {
+	r.Placement = hedge.Placement
+	r.full = hedge.full
+	r.choice = hedge.choice
+	r.slot = hedge.slot
 }
 
 // Choice says why the request has its current server. It is a metric label.
@@ -155,7 +155,7 @@ func (r *Request) currentServers() []balance.Server {
 	request := r.exchange
 	servers := p.Servers()
 	r.standing = queue.NewStanding(r.client(), &request.Info, p.priorityOrder(servers))
-	if !r.isSecond && request.NeedsSlot() && request.Info.RunsModel {
+	if !r.isHedge && request.NeedsSlot() && request.Info.RunsModel {
 		p.queue.Compete(r.standing, servers)
 	} else {
 		p.queue.Adjust(servers)

@@ -138,7 +138,7 @@ func TestStall_AStreamLeavesASecondServer(t *testing.T) {
 	)
 	for name, script := range map[string][]scriptedAttempt{
 		"the next server is hung":              {crashes, isHung, works},
-		"the second attempt's server is hung":  {hangs, isHung, works},
+		"the hedge's server is hung":           {hangs, isHung, works},
 		"the winner of a race hangs":           {isHung, hangs, works},
 		"leaving does not count as a crash":    {crashes, hangs, isHung, works},
 		"only once if all read slowly":         {crashes, isSlow, isSlow},
