@@ -108,7 +108,7 @@ func (n *node) kill(why string) {
 
 	loading := n.engine.restart
 	if crashLoops := n.countKill(); crashLoops {
-		loading += child.DefaultWindow
+		loading += child.LongestWait
 	}
 	n.tasks.Go(func() { e.startAfter(loading) })
 }
@@ -119,11 +119,7 @@ func (n *node) countKill() (crashLoops bool) {
 	defer n.state.Unlock()
 	n.kills = slices.DeleteFunc(n.kills, func(at time.Time) bool { return time.Since(at) >= child.DefaultWindow })
 	n.kills = append(n.kills, time.Now())
-	if len(n.kills) < child.DefaultCrashes {
-		return false
-	}
-	n.kills = nil
-	return true
+	return len(n.kills) >= child.DefaultCrashes
 }
 
 func failed(status adapter.Status) bool {

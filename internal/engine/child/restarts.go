@@ -12,7 +12,8 @@ import (
 // The back-off between two starts.
 const (
 	firstWait = 500 * time.Millisecond
-	lastWait  = 30 * time.Second
+	// LongestWait is also the wait in a crash loop.
+	LongestWait = 30 * time.Second
 )
 
 // restarts decides when a server that has ended by itself is started again.
@@ -25,15 +26,15 @@ type restarts struct {
 }
 
 // ended notes an end and returns how long to wait. loop: it ends again and again. Even that waits
-// no longer than lastWait, because its cause may pass, as when another process frees the GPU.
+// no longer than LongestWait, because its cause may pass, as when another process frees the GPU.
 // random is between 0 and 1: nodes whose servers end together do not start them together.
 func (r *restarts) ended(now time.Time, random float64) (wait time.Duration, loop bool) {
 	r.ends = slices.DeleteFunc(r.ends, func(t time.Time) bool { return now.Sub(t) >= r.window })
 	r.ends = append(r.ends, now)
 	if len(r.ends) >= r.limit {
 		r.ends = r.ends[len(r.ends)-r.limit:]
-		return min(lastWait, r.window), true
+		return min(LongestWait, r.window), true
 	}
-	wait = retry.Delay(len(r.ends)-1, firstWait, lastWait)
+	wait = retry.Delay(len(r.ends)-1, firstWait, LongestWait)
 	return wait/2 + time.Duration(random*float64(wait/2)), false
 }
