@@ -118,10 +118,12 @@ func TestLlamaCpp(t *testing.T) {
 // TestLlamaRouter: a router has each model in a process of its own. What that does is not seen by
 // the router's answers.
 func TestLlamaRouter(t *testing.T) {
+	// Without counters, a prompt gets twice its limit until the node has found the CPU idle. It
+	// measures that only while a client waits, and needs seconds for it.
+	limit := (llamaHang / 2).String()
 	l := startLlamas(t, []string{"--models-dir", "--alias " + realModel}, func(folder string) []string {
 		return []string{"--models-dir", folder, "--no-models-autoload"}
-	}, "--instance-model", realModel, "--instance-stall-decode", (llamaHang / 2).String(), "--instance-stall-prefill",
-		llamaHang.String())
+	}, "--instance-model", realModel, "--instance-stall-decode", limit, "--instance-stall-prefill", limit)
 	l.cold = true // a standby has no model until it is promoted
 	play(t, []act{
 		{"load", l.loadRouter},
