@@ -21,6 +21,7 @@ linters:
     - govet # copylocks above all: a mutex by value guards nothing
     - ineffassign
     - misspell # no locale: new text is American English, older text British
+    - modernize # the standard library and the language of today
     - nolintlint # an exception says which linter and why
     - revive # exported things are documented
     - staticcheck
@@ -147,6 +148,8 @@ linters:
     thelper:
       tb:
         name: false # t is short and clear
+    modernize:
+      disable: [stringsbuilder] # += reads better for a message of a few parts
     nolintlint:
       require-explanation: true
       require-specific: true
@@ -172,7 +175,7 @@ linters:
       - path: _test\.go
         linters: [gocognit, unparam, revive]
       - path: ^bench/
-        linters: [gocognit, gocritic] # it is older than these checks
+        linters: [gocognit, gocritic, modernize] # it is older than these checks
       - path: ^bench/
         linters: [revive]
         text: indent-error-flow|superfluous-else

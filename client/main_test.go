@@ -61,7 +61,7 @@ func TestImports(t *testing.T) {
 		ours + "/internal/base/sockets":    true,
 		ours + "/proto/hastate/v1":         true,
 	}
-	for _, pkg := range strings.Fields(string(out)) {
+	for pkg := range strings.FieldsSeq(string(out)) {
 		if strings.HasPrefix(pkg, ours) && !allowed[pkg] {
 			t.Errorf("client imports %s", pkg)
 		}

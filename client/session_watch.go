@@ -272,7 +272,7 @@ func (w *sessionWatch) again() {
 	w.listedTo = 0
 	if w.after == 0 && w.told {
 		w.told = false
-		w.add(waitingChange{SessionChange: SessionChange{Resync: true}})
+		w.add(waitingChange{Resync: true})
 	}
 }
 
@@ -319,7 +319,7 @@ func (w *sessionWatch) tell(n *pb.SharedWatchNotice) error {
 		w.told = true
 		w.add(waitingChange{SessionChange{Event: n.GetEvent(), Revision: complete}, bytes})
 	case complete > w.after:
-		w.add(waitingChange{SessionChange: SessionChange{Revision: complete}})
+		w.add(waitingChange{Revision: complete})
 	}
 	w.after = complete
 	if complete > 0 {

@@ -175,7 +175,7 @@ func eachHead(number, tail []byte, size int64, fn func(f *foundHead)) error {
 		return damaged()
 	}
 	records := size - headsBytes(tail)
-	f := foundHead{place: place{block: binary.BigEndian.Uint64(number)}}
+	f := foundHead{block: binary.BigEndian.Uint64(number)}
 	for c := (headCursor{b: heads}); len(c.b) > 0; f.offset += f.bytes {
 		f.bytes = uint32(c.uvarint()) //nolint:gosec // what was written
 		f.key = c.take(c.uvarint())

@@ -4,6 +4,7 @@ package fsm
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -108,9 +109,7 @@ func (m *model) run(index uint64, c *pb.Command) string {
 
 func (m *model) batch(ops []*pb.SessionOp) string {
 	before, rev := map[string]modelSession{}, m.rev
-	for k, v := range m.sessions {
-		before[k] = v
-	}
+	maps.Copy(before, m.sessions)
 	var out []string
 	for _, op := range ops {
 		r, fine := m.op(op)

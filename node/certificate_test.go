@@ -419,7 +419,7 @@ func TestCertificate_OfTheGate(t *testing.T) {
 	cfg.Gate = GateConfig{
 		Listen:      "127.0.0.1:0",
 		Certificate: c,
-		Settings:    proxy.Settings{TLS: c.Serving(), Limits: proxy.DefaultLimits},
+		TLS:         c.Serving(), Limits: proxy.DefaultLimits,
 	}
 	n := opens(t, cfg)
 	served := make(chan error, 1)

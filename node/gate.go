@@ -82,18 +82,16 @@ func (n *Node) openGate() error {
 	}
 	groups := groupsSeen{n}
 	cfg := proxy.Config{
-		Settings: n.cfg.Gate.Settings,
-		Node:     n.cfg.NodeID,
-		Logger:   n.log,
-		Live: routing.Live{
-			Cluster:    groups,
-			Candidates: groups.candidates,
-			Members:    (&poolCache{groups: groups}).members,
-			Inference:  groups.inference,
-			Kind:       groups.kind,
-			Model:      groups.model,
-			Weights:    groups.weights,
-		},
+		Settings:   n.cfg.Gate.Settings,
+		Node:       n.cfg.NodeID,
+		Logger:     n.log,
+		Cluster:    groups,
+		Candidates: groups.candidates,
+		Members:    (&poolCache{groups: groups}).members,
+		Inference:  groups.inference,
+		Kind:       groups.kind,
+		Model:      groups.model,
+		Weights:    groups.weights,
 	}
 	cfg.Traffic = &n.traffic
 	cfg.SpoolDir = n.cfg.DataDir

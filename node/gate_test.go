@@ -29,8 +29,8 @@ func TestGate_MissesGroups(t *testing.T) {
 	var logged bytes.Buffer
 	cfg := single(t.TempDir())
 	cfg.Gate, cfg.Logger = GateConfig{
-		Listen:   "127.0.0.1:0",
-		Settings: proxy.Settings{Group: "chatt"},
+		Listen: "127.0.0.1:0",
+		Group:  "chatt",
 	}, slog.New(slog.NewTextHandler(&logged, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	n := opens(t, cfg)
 	ctx, cancel := context.WithCancel(t.Context())

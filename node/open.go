@@ -141,7 +141,7 @@ func (n *Node) openServices() error {
 			n.routes.Addresses[in.Group] = in.Address
 		}
 	}
-	archives := &backup.Archives{Config: backup.Config{
+	archives := &backup.Archives{
 		NodeID:          n.cfg.NodeID,
 		Version:         n.cfg.Version,
 		Dir:             n.dir,
@@ -152,7 +152,7 @@ func (n *Node) openServices() error {
 		Propose:         n.proposer.Propose,
 		Clock:           n.cfg.Clock,
 		Logger:          n.log,
-	}}
+	}
 	appGates := n.newAppGates()
 	if n.gate != nil {
 		n.tasks.Add(tasks.NodeOptional, "report queues to spares", func(ctx context.Context) error {

@@ -109,10 +109,12 @@ func (s *localSpare) cluster() spare.Cluster {
 	n := s.n
 	group := s.observer.Group
 	r, _ := n.machine.Rollout(group)
-	c := spare.Cluster{Instances: n.machine.Instances("")}
-	c.Model = n.Wanted(group)
-	c.Rollout = rollout.Active(r)
-	c.Enlisted = spare.Enlisted(r, n.cfg.NodeID)
+	c := spare.Cluster{
+		Instances: n.machine.Instances(""),
+		Model:     n.Wanted(group),
+		Rollout:   rollout.Active(r),
+		Enlisted:  spare.Enlisted(r, n.cfg.NodeID),
+	}
 	c.Current, _ = n.Ready()
 	if p := (groupsSeen{n}).recorded(group); !p.Silent {
 		c.Primary = p.Node

@@ -90,9 +90,9 @@ func (t *Transport) whileInstalling(from raft.ServerID, r *raft.AppendEntriesReq
 	}
 	id := []byte(t.opts.ID)
 	return &raft.AppendEntriesResponse{
-		RPCHeader: raft.RPCHeader{ProtocolVersion: r.ProtocolVersion, ID: id, Addr: id},
-		Term:      r.Term,
-		Success:   true,
+		ProtocolVersion: r.ProtocolVersion, ID: id, Addr: id,
+		Term:    r.Term,
+		Success: true,
 	}
 }
 

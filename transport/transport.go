@@ -270,10 +270,8 @@ func (t *Transport) start(f func()) bool {
 	if t.closed {
 		return false
 	}
-	t.wg.Add(1)
-	go func() {
-		defer t.wg.Done()
+	t.wg.Go(func() {
 		f()
-	}()
+	})
 	return true
 }

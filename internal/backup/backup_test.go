@@ -34,7 +34,7 @@ func TestSpacious(t *testing.T) {
 
 // Who is told that nothing was done sends the archive again, or believes that the old state stays.
 func TestNotRestored(t *testing.T) {
-	a := &Archives{Config: Config{NotLeader: func() error { return &hastate.NotLeaderError{} }}}
+	a := &Archives{NotLeader: func() error { return &hastate.NotLeaderError{} }}
 	archive := &begun{Reader: endless{}}
 	err := a.notRestored(raft.ErrNotLeader, archive.read.Load())
 	if !errors.Is(err, hastate.ErrNoLeader) && !errors.Is(err, hastate.ErrNotLeader) {

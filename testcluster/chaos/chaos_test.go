@@ -311,8 +311,8 @@ func TestDocs_Report(t *testing.T) {
 	for _, of := range []reflect.Type{
 		reflect.TypeFor[report](), reflect.TypeFor[kindReport](), reflect.TypeFor[quantiles](),
 	} {
-		for i := range of.NumField() {
-			name, _, _ := strings.Cut(of.Field(i).Tag.Get("json"), ",")
+		for field := range of.Fields() {
+			name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
 			if name != "" && !strings.Contains(string(doc), "`"+name+"`") {
 				t.Errorf("contributing/testing/chaos.md does not tell of %s", name)
 			}

@@ -82,7 +82,7 @@ func TestChild(t *testing.T) {
 			t.Fatal(err)
 		}
 		var ids []int
-		for _, line := range strings.Fields(string(text)) {
+		for line := range strings.FieldsSeq(string(text)) {
 			id, err := strconv.Atoi(line)
 			if err != nil {
 				t.Fatal(err)

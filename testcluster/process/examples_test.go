@@ -60,7 +60,7 @@ func TestExamples_Units(t *testing.T) {
 	systemd := program(t, "systemd-analyze", "it comes with systemd")
 	for _, unit := range found(t, "*/*.service") {
 		r := runProgram(t, nil, systemd, "verify", unit)
-		for _, line := range strings.Split(r.stderr+r.stdout, "\n") {
+		for line := range strings.SplitSeq(r.stderr+r.stdout, "\n") {
 			if strings.HasPrefix(line, filepath.Base(unit)) &&
 				!strings.Contains(line, "/usr/bin/hanode is not executable") {
 				t.Errorf("%s: %s", unit, line)

@@ -38,7 +38,7 @@ func shellSections(t *testing.T, pages ...string) (titles []string, sections [][
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, section := range strings.Split(string(page), "\n## ") {
+		for section := range strings.SplitSeq(string(page), "\n## ") {
 			var blocks []string
 			for _, match := range shellBlock.FindAllStringSubmatch(section, -1) {
 				blocks = append(blocks, match[1])

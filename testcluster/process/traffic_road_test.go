@@ -34,7 +34,7 @@ type road struct {
 func newRoad(t *testing.T, preset, config string) *road {
 	t.Helper()
 	r := &road{
-		servers:  &servers{dialect: dialect{preset: preset}, engines: map[string]engine{}, late: wait.Stalls(t)},
+		servers:  &servers{preset: preset, engines: map[string]engine{}, late: wait.Stalls(t)},
 		gates:    map[string]string{},
 		journals: map[string]string{},
 	}

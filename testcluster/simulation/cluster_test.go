@@ -171,18 +171,16 @@ func (c *cluster) logger(name string) *slog.Logger {
 func (n *node) startGate() {
 	c := n.cluster
 	cfg := proxy.Config{
-		Settings: c.initSettings(),
-		Node:     n.name,
-		Logger:   c.logger(n.name),
-		Live: routing.Live{
-			Cluster:    n,
-			Candidates: n.Standbys,
-			Members:    c.members,
-			Quorum:     func() bool { return !get(c, &c.noQuorum) },
-			Inference:  func(string) bool { return true },
-			Kind:       func(string) string { return c.engine.kind.atGates() },
-			Model:      func(_, name string) string { return get(c, &c.find(name).model) },
-		},
+		Settings:   c.initSettings(),
+		Node:       n.name,
+		Logger:     c.logger(n.name),
+		Cluster:    n,
+		Candidates: n.Standbys,
+		Members:    c.members,
+		Quorum:     func() bool { return !get(c, &c.noQuorum) },
+		Inference:  func(string) bool { return true },
+		Kind:       func(string) string { return c.engine.kind.atGates() },
+		Model:      func(_, name string) string { return get(c, &c.find(name).model) },
 	}
 	if n.server >= 0 {
 		in := serverside.Instance{

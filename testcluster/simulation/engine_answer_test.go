@@ -30,7 +30,7 @@ func (e *engine) generate(w http.ResponseWriter, r *http.Request, request *engin
 	ctx := r.Context()
 	prompt := request.text()
 	q := &sequence{
-		job:          job{model: baseModel, tokens: max(1, request.MaxTokens), priority: request.Priority},
+		model: baseModel, tokens: max(1, request.MaxTokens), priority: request.Priority,
 		id:           noJob,
 		promptTokens: len(prompt) / bytesPerToken,
 	}

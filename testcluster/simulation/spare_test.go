@@ -371,7 +371,7 @@ func (c *cluster) expectsServer() bool {
 func (p *spareServer) look() spare.Cluster {
 	const ready = pb.InstanceState_INSTANCE_STATE_READY
 	c := p.cluster
-	known := spare.Cluster{View: spare.View{Current: !get(c, &c.noQuorum)}, Primary: get(c, &c.primary).Node}
+	known := spare.Cluster{Current: !get(c, &c.noQuorum), Primary: get(c, &c.primary).Node}
 	if p.group == otherGroup {
 		known.Primary = map[bool]string{true: "o2"}[c.answers("o2")]
 	}

@@ -149,10 +149,10 @@ func startRelay(t *testing.T, kind string, server post, mode resume.Mode) *relay
 	front := httptest.NewServer(r)
 	t.Cleanup(front.Close)
 	g := must(proxy.New(proxy.Config{
-		Settings: proxy.Settings{Group: "g", Resume: mode},
-		Node:     "n1",
-		Live:     routing.Live{Cluster: oneNode{}, Kind: func(string) string { return kind }},
-		Logger:   slog.New(slog.DiscardHandler),
+		Group: "g", Resume: mode,
+		Node:    "n1",
+		Cluster: oneNode{}, Kind: func(string) string { return kind },
+		Logger: slog.New(slog.DiscardHandler),
 		Instances: []serverside.Instance{{
 			Group:   "g",
 			Address: front.Listener.Addr().String(),

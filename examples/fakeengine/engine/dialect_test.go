@@ -3,6 +3,7 @@
 package engine
 
 import (
+	"maps"
 	"net/http"
 	"strings"
 	"testing"
@@ -199,9 +200,7 @@ func (m manner) answers(t *testing.T, e *Engine) {
 	}
 	body := object{}
 	for _, o := range []object{m.body, m.more} {
-		for k, v := range o {
-			body[k] = v
-		}
+		maps.Copy(body, o)
 	}
 	r = want(t, http.MethodPost, e.URL()+m.stream, body, http.StatusOK, "")
 	if got, n, _ := read(t, strings.NewReader(r.body), m.piece); got != text || n != limit {
@@ -253,9 +252,7 @@ func TestOpenAI_GoesOn(t *testing.T) {
 				"role":    "assistant",
 				"content": strings.Join(whole[:10], ""),
 			})
-			for k, v := range more {
-				ask[k] = v
-			}
+			maps.Copy(ask, more)
 			r := want(t, http.MethodPost, e.URL()+"/v1/chat/completions", ask, http.StatusOK, "")
 			got, _, _ := read(t, strings.NewReader(r.body), field("choices", 0, "message", "content"))
 			if got != strings.Join(whole[first:], "") {

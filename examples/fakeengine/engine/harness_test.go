@@ -154,7 +154,7 @@ func metric(t *testing.T, e *Engine, name string) float64 {
 	t.Helper()
 	page := want(t, http.MethodGet, e.MetricsURL(), nil, http.StatusOK, "# TYPE").body
 	sum, found := 0.0, false
-	for _, line := range strings.Split(page, "\n") {
+	for line := range strings.SplitSeq(page, "\n") {
 		m := regexp.MustCompile(`^([^{ ]+)(\{[^}]*\})? (\S+)$`).FindStringSubmatch(line)
 		if m == nil || m[1] != name {
 			continue

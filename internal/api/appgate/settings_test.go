@@ -46,7 +46,7 @@ func TestChooseSettings_FollowsAChangeOfModels(t *testing.T) {
 				table := &proxy.AppTable{
 					Node:      routes,
 					HasServer: hasServer,
-					Table:     routing.Table{Groups: groups},
+					Groups:    groups,
 				}
 				for route := range strings.FieldsSeq(routes) {
 					model, group, _ := strings.Cut(route, "=")

@@ -89,7 +89,7 @@ func writeError(w http.ResponseWriter, err error) {
 }
 
 // jsonpb writes JSON as hactl does, and refuses unknown fields.
-var jsonpb = &runtime.JSONPb{MarshalOptions: protojson.MarshalOptions{EmitDefaultValues: true, UseProtoNames: true}}
+var jsonpb = &runtime.JSONPb{EmitDefaultValues: true, UseProtoNames: true}
 
 // marshaler gives the error that ends a stream the same body as other errors.
 type marshaler struct{ *runtime.JSONPb }

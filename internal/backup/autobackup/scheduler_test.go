@@ -201,7 +201,7 @@ func TestRetention_RemovesOnlyItsOwn(t *testing.T) {
 }
 
 func TestExpired_KeepsTheCheckedBackupAndNewerOnes(t *testing.T) {
-	p := &Plan{Settings: Settings{Keep: 1, MaxAge: time.Second}}
+	p := &Plan{Keep: 1, MaxAge: time.Second}
 	list := []backupstore.Backup{
 		{Name: "c", Status: backupstore.Good},
 		{Name: "b", Status: backupstore.Good},
@@ -216,7 +216,7 @@ func TestExpired_KeepsTheCheckedBackupAndNewerOnes(t *testing.T) {
 }
 
 func TestExpired_TwoLeadersLeaveEnough(t *testing.T) {
-	p := &Plan{Settings: Settings{Keep: 2}}
+	p := &Plan{Keep: 2}
 	list := []backupstore.Backup{
 		{Name: "c", Status: backupstore.Good},
 		{Name: "b", Status: backupstore.Incomplete},

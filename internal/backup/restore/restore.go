@@ -240,7 +240,7 @@ func (r *Restorer) install(ctx context.Context, h *pb.ArchiveHeader, voters raft
 		w.CloseWithError(err)
 	}()
 	reply, err := r.Deliver(ctx, &raft.InstallSnapshotRequest{
-		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}, SnapshotVersion: raft.SnapshotVersionMax,
+		ProtocolVersion: raft.ProtocolVersionMax, SnapshotVersion: raft.SnapshotVersionMax,
 		LastLogIndex: h.GetIndex(), LastLogTerm: h.GetTerm(), Size: snapshot.ArchiveSize(h),
 		Configuration: raft.EncodeConfiguration(voters), ConfigurationIndex: h.GetIndex(),
 	}, archive)

@@ -115,7 +115,7 @@ func (d *decoder) decode(n *yaml.Node, v reflect.Value, path, form string) {
 	if n.Kind == yaml.AliasNode {
 		n = n.Alias
 	}
-	custom, hasForms := v.Addr().Interface().(SeveralForms)
+	custom, hasForms := reflect.TypeAssert[SeveralForms](v.Addr())
 	switch kind := v.Kind(); {
 	case n.ShortTag() == "!!null": // empties a list, and leaves the default of anything else
 		if kind == reflect.Slice || kind == reflect.Map {

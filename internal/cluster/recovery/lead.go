@@ -180,7 +180,7 @@ func (n *Node) leapIndex(ctx context.Context, generation, index uint64) error {
 		w.CloseWithError(errors.Join(err, stream.Body.Close()))
 	})
 	answer, err := n.Deliver(context.WithoutCancel(ctx), &raft.InstallSnapshotRequest{
-		RPCHeader:          raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax},
+		ProtocolVersion:    raft.ProtocolVersionMax,
 		SnapshotVersion:    raft.SnapshotVersionMax,
 		Term:               generation,
 		LastLogIndex:       index,

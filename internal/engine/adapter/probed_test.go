@@ -312,7 +312,7 @@ func reap(t *testing.T, pidFile string) {
 		if err != nil {
 			return
 		}
-		for _, s := range strings.Fields(string(b)) {
+		for s := range strings.FieldsSeq(string(b)) {
 			if pid, err := strconv.Atoi(s); err == nil && pid > 1 {
 				_ = syscall.Kill(pid, syscall.SIGKILL)
 			}
@@ -336,7 +336,7 @@ func wantDead(t *testing.T, pidFile string) {
 		if err != nil {
 			return err
 		}
-		for _, s := range strings.Fields(string(b)) {
+		for s := range strings.FieldsSeq(string(b)) {
 			pid, err := strconv.Atoi(s)
 			if err != nil {
 				return err

@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -94,12 +95,7 @@ func (f *fake) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func (f *fake) got(request string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for _, r := range f.asked {
-		if r == request {
-			return true
-		}
-	}
-	return false
+	return slices.Contains(f.asked, request)
 }
 
 func (f *fake) body(request string) string {

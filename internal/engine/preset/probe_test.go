@@ -4,6 +4,7 @@ package preset
 
 import (
 	"context"
+	"maps"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -37,9 +38,7 @@ const (
 func kept(base map[string]reply, more map[string]reply) map[string]reply {
 	all := make(map[string]reply)
 	for _, m := range []map[string]reply{base, more} {
-		for k, v := range m {
-			all[k] = v
-		}
+		maps.Copy(all, m)
 	}
 	return all
 }

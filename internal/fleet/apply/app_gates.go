@@ -17,7 +17,7 @@ func (r *Run) gateSteps(ctx context.Context) (expired, others []Step, err error)
 	lastPassword := ""
 	seen := map[string]bool{}
 	for _, place := range r.Plan.AppGatePlaces() {
-		h := &host{Host: provision.Host{Address: place.Address}, shell: r.shellFor(place.Address)}
+		h := &host{Address: place.Address, shell: r.shellFor(place.Address)}
 		var installed provision.Files
 		read := func() { installed, h.inspectErr = h.readBundle(ctx, place.Dir) }
 		read()

@@ -76,7 +76,7 @@ func TestCheckSafeToStop(t *testing.T) {
 		{"abcde", "b", "abc", "a", ""},
 	} {
 		st := &pb.StatusResponse{Groups: []*pb.Group{{Name: "m"}}}
-		for _, id := range strings.Split(c.voters, "") {
+		for id := range strings.SplitSeq(c.voters, "") {
 			st.Members = append(st.Members, &pb.Member{
 				NodeId:    id,
 				Role:      pb.MemberRole_MEMBER_ROLE_VOTER,
@@ -179,7 +179,7 @@ func TestDifferences_Spares(t *testing.T) {
 		plan, err := provision.NewPlan(provision.Request{Dir: dir})
 		must(t, err)
 		must(t, plan.Write())
-		r := &Run{Options: Options{Plan: plan}}
+		r := &Run{Plan: plan}
 		r.Revision, err = plan.Revision()
 		must(t, err)
 		for _, h := range plan.Hosts {
@@ -224,7 +224,7 @@ func TestRemovals_EmptyHostLosesTheServersThatLeftTheFile(t *testing.T) {
 		"another host's node":      {&pb.Member{NodeId: "gpu-2", Address: "gpu-2:7001"}, false},
 		"a node set up by hand":    {&pb.Member{NodeId: "extra", Address: "gpu:9001"}, false},
 	} {
-		r := &Run{Options: Options{Plan: plan}, status: &pb.StatusResponse{Members: []*pb.Member{c.member}}}
+		r := &Run{Plan: plan, status: &pb.StatusResponse{Members: []*pb.Member{c.member}}}
 		r.hosts = []*host{{Host: plan.Hosts[0], wanted: provision.Files{}}}
 		if lost, _, err := r.removalSteps(); err != nil || (len(lost) == 1) != c.removed {
 			t.Errorf("%s: %d steps, %v", name, len(lost), err)
@@ -278,7 +278,7 @@ func TestLeavingHost_IsNeverAListedMachine(t *testing.T) {
 		"the same machine": {"machine": "m", "node": "gpu1", "active": "hanode.service"},
 		"another node":     {"machine": "other", "node": "10.0.0.2", "active": "hanode.service"},
 	} {
-		leaving := &host{Host: provision.Host{ID: "gpu1"}, facts: facts, installed: provision.Files{}}
+		leaving := &host{ID: "gpu1", facts: facts, installed: provision.Files{}}
 		r := &Run{hosts: []*host{{facts: map[string]string{"machine": "m"}}}, leaving: []*host{leaving}}
 		r.spareListedMachines()
 		if leaving.isInstalled() || leaving.running() {

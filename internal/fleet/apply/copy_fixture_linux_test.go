@@ -68,7 +68,7 @@ func TestCopy_OfVersion1Opens(t *testing.T) {
 		must(t, err)
 		newest := seal.Collect(holders)[0]
 		c := &Copy{dir: dir, found: newest.ID()}
-		must(t, c.take(t.Context(), &Run{Options: Options{Progress: ignore}}, newest, ToApply))
+		must(t, c.take(t.Context(), &Run{Progress: ignore}, newest, ToApply))
 		if c.record.ID != stored.ID || c.record.By != "ann" || !maps.Equal(c.record.Digests, stored.Digests) {
 			t.Errorf("fetched %+v, want %+v", c.record, stored)
 		}

@@ -378,8 +378,8 @@ func (m *machine) install(files provision.Files) error {
 }
 
 func (m *machine) leave(id string) {
-	r := &Run{Options: Options{Plan: &provision.Plan{}, TLS: m.adminTLS, Progress: ignore, standIn: m.run}}
-	r.hosts = []*host{{Host: provision.Host{Address: "10.0.0.3"}}}
+	r := &Run{Plan: &provision.Plan{}, TLS: m.adminTLS, Progress: ignore, standIn: m.run}
+	r.hosts = []*host{{Address: "10.0.0.3"}}
 	ctx := context.Background()
 	defer r.Close(ctx)
 	if r.connect(ctx, 0) == nil {

@@ -19,7 +19,7 @@ import (
 
 // reportQuorum imitates leaderScript.
 func (m *machine) reportQuorum(ctx context.Context, stdout io.Writer) error {
-	r := &Run{Options: Options{Plan: &provision.Plan{}, TLS: m.adminTLS, Progress: ignore, standIn: m.run}}
+	r := &Run{Plan: &provision.Plan{}, TLS: m.adminTLS, Progress: ignore, standIn: m.run}
 	r.hosts = []*host{{Host: provision.HostWithID(m.files.NodeID())}}
 	defer r.Close(ctx)
 	if err := r.connectWithin(ctx, 5*time.Second); err != nil {

@@ -73,7 +73,7 @@ type fakeHost struct {
 
 func newFakeHost(t *testing.T, files map[string]string) *fakeHost {
 	t.Helper()
-	h := &fakeHost{t: t, root: t.TempDir(), shell: shell{address: "host.invalid"}}
+	h := &fakeHost{t: t, root: t.TempDir(), address: "host.invalid"}
 	for _, dir := range []string{"run", "var/cache", "usr/bin"} {
 		must(t, os.MkdirAll(h.path(dir), 0o700))
 	}

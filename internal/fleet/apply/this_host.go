@@ -14,7 +14,7 @@ import (
 // inspectThisHost sets r.hosts for Options.OnHost, from the installed files. The first is this machine.
 // Of the others, only their addresses are known, and what the cluster says about them.
 func (r *Run) inspectThisHost(ctx context.Context) error {
-	h := &host{shell: shell{local: true, standIn: r.standIn}}
+	h := &host{local: true, standIn: r.standIn}
 	h.inspect(ctx)
 	if h.inspectErr != nil {
 		return h.inspectErr

@@ -109,7 +109,7 @@ func Upgrade(ctx context.Context, force Force, stdout io.Writer) error {
 	if err != nil {
 		return err
 	}
-	next := change{hostState: hostState{Units: map[Unit]unitState{}}, Force: force.Restart}
+	next := change{Units: map[Unit]unitState{}, Force: force.Restart}
 	for _, m := range regexp.MustCompile(`(?m)^hanode@?(\S*)\.service `).FindAllStringSubmatch(list, -1) {
 		unit := Unit(m[1])
 		next.Units[unit] = unitState{Active: true, Enabled: unit.property(ctx, "UnitFileState") == "enabled"}
@@ -150,7 +150,7 @@ func Restart(ctx context.Context, name string, force Force, stdout io.Writer) er
 			return err
 		}
 		state := unitState{Active: true, Enabled: unit.property(ctx, "UnitFileState") == "enabled"}
-		next := change{hostState: hostState{Units: map[Unit]unitState{unit: state}}, Order: []Unit{unit}, Restart: true}
+		next := change{Units: map[Unit]unitState{unit: state}, Order: []Unit{unit}, Restart: true}
 		next.Force = force.Restart
 		return inWorkDir(func(work string) error { return applyDetached(ctx, next, work, stdout) })
 	}

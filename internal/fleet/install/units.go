@@ -119,7 +119,7 @@ func (p *Plan) removed() []Unit {
 // change orders the work. Removed servers stop first, which frees their GPUs. New ones start before
 // the other nodes get routes to them. Servers that run as they should are left alone.
 func (p *Plan) change(ctx context.Context) change {
-	next := change{hostState: hostState{Files: map[string]*hostFile{}, Units: map[Unit]unitState{}}}
+	next := change{Files: map[string]*hostFile{}, Units: map[Unit]unitState{}}
 	changed := map[string]bool{}
 	for path, data := range p.files {
 		old, err := os.ReadFile(path)

@@ -86,7 +86,7 @@ func (p *Plan) backupRecipient() (string, error) {
 	}
 
 	// The file may have comments around the key.
-	for _, word := range bytes.Fields(input.Text(data)) {
+	for word := range bytes.FieldsSeq(input.Text(data)) {
 		if identity, err := age.ParseX25519Identity(string(word)); err == nil {
 			return identity.Recipient().String(), nil
 		}

@@ -26,7 +26,7 @@ func TestServerCommand_OfTheFlags(t *testing.T) {
 		{"sglang", "sglang|serve|--enable-metrics", "", false},
 		{"llamacpp", "llama-server", "", false},
 	} {
-		s := server{Model: Model{Preset: c.preset, Command: strings.Split(c.command, "|")}}
+		s := server{Preset: c.preset, Command: strings.Split(c.command, "|")}
 		if err := s.complete(); err != nil {
 			t.Fatal(err)
 		}

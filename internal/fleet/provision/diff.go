@@ -70,7 +70,7 @@ func anchors(from, to []string) (pairs []linePair) {
 		linePair
 		previous *link
 	}
-	tails := []*link{{linePair: linePair{to: -1}}}
+	tails := []*link{{to: -1}}
 
 	inFrom := uniqueLines(from)
 	inTo := uniqueLines(to)
@@ -81,7 +81,7 @@ func anchors(from, to []string) (pairs []linePair) {
 			continue
 		}
 		length, _ := slices.BinarySearchFunc(tails, j, func(tail *link, j int) int { return tail.to - j })
-		extended := &link{linePair: linePair{from: i, to: j}, previous: tails[length-1]}
+		extended := &link{from: i, to: j, previous: tails[length-1]}
 		if length == len(tails) {
 			tails = append(tails, extended)
 		} else {

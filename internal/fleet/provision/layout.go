@@ -211,7 +211,7 @@ func (l *layout) placeModel(group string) error {
 	}
 
 	// Each server starts as a copy of base.
-	base := server{Model: model, serverRecord: serverRecord{Group: group}, served: served}
+	base := server{Model: model, Group: group, served: served}
 	if len(model.URLs) > 0 {
 		placeURLs(base, hosts, at.key("urls"))
 		return nil

@@ -290,7 +290,7 @@ func oldOverride(model Model, config oldConfig, env variables) Placement {
 	}
 
 	// The target needs an override only if it is not where the command listens as it is written.
-	derived := server{Model: Model{Preset: model.Preset, Command: config.Child.Command, Env: env}}
+	derived := server{Preset: model.Preset, Command: config.Child.Command, Env: env}
 	port := cmp.Or(CommandPort([]string{derived.line()}), derived.defaultPort())
 	if target := config.Instances[0].Target; target != cmp.Or(model.Target, "http://"+loopback+":"+port) {
 		override.Target = target

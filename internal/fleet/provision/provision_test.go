@@ -222,7 +222,7 @@ func TestPlan_FlagsEditTheFile(t *testing.T) {
 
 func TestPlan_DeletedDirectoryIsWrittenAgain(t *testing.T) {
 	dir := memdir.New(t)
-	run(t, Request{Dir: dir, Hosts: []string{"a", "b", "c"}, Settings: Settings{Preset: "ollama"}})
+	run(t, Request{Dir: dir, Hosts: []string{"a", "b", "c"}, Preset: "ollama"})
 	for _, listed := range []string{"d", "a b d"} {
 		if err := os.RemoveAll(filepath.Join(dir, "c")); err != nil {
 			t.Fatal(err)

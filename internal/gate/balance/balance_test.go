@@ -20,7 +20,7 @@ func three(a, b, c Report) []Server {
 func TestSpread(t *testing.T) {
 	got, isB := map[string]int{}, func(s Server) bool { return s.Node == "b" }
 	for i := range 2500 {
-		key, all := Key{byte(i), byte(i >> 8)}, three(Report{Weight: 2}, Report{}, Report{Pace: Pace{Failing: true}})
+		key, all := Key{byte(i), byte(i >> 8)}, three(Report{Weight: 2}, Report{}, Report{Failing: true})
 		rest := slices.DeleteFunc(slices.Clone(all), isB)
 		Spread(all, key)
 		Spread(rest, key)
@@ -96,8 +96,8 @@ func TestReserve_IgnoresAMomentaryQueue(t *testing.T) {
 
 func TestMarkDegraded(t *testing.T) {
 	fast, slow, failing := Report{
-		Pace: Pace{Event: 20 * time.Millisecond},
-	}, Report{Pace: Pace{Event: 80 * time.Millisecond}}, Report{Pace: Pace{Failing: true}}
+		Event: 20 * time.Millisecond,
+	}, Report{Event: 80 * time.Millisecond}, Report{Failing: true}
 	for name, c := range map[string]struct {
 		servers []Server
 		want    bool

@@ -54,7 +54,7 @@ func newCall(t *testing.T, c *cluster, instances ...serverside.Instance) *call {
 	cfg := configOf(c)
 	serverSide := serverside.New(cfg, instances, warm.Limits{}, nil)
 	request := &call{
-		Exchange: &exchange.Exchange{Config: cfg, Facts: exchange.Facts{Role: exchange.Client}},
+		Exchange: &exchange.Exchange{Config: cfg, Role: exchange.Client},
 		gate:     New(cfg, serverSide, nil),
 	}
 	request.Owner = request

@@ -111,7 +111,7 @@ func replayScene(
 		retries.Add(1)
 		body, _ := io.ReadAll(r.Body) // an error shows in the response
 		_, written, _ := strings.Cut(gjson.GetBytes(body, "prompt").Str, "Write.")
-		for _, word := range strings.Fields(written) {
+		for word := range strings.FieldsSeq(written) {
 			e.Body = regexp.MustCompile(`(?i) ?`+word+`\b`).ReplaceAllString(e.Body, "")
 		}
 		replayExchange(w, e)

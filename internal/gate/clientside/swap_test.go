@@ -207,7 +207,7 @@ func TestSwap_NoServerIsWarmed(t *testing.T) {
 
 func TestSwap_ALargerModelIsNoSlowServer(t *testing.T) {
 	report := func(perEvent time.Duration) balance.Report {
-		return balance.Report{Weight: 1, Offer: balance.Offer{Swaps: true}, Pace: balance.Pace{Event: perEvent}}
+		return balance.Report{Weight: 1, Swaps: true, Event: perEvent}
 	}
 	servers := []balance.Server{
 		{Node: "n1", Report: report(time.Second)},

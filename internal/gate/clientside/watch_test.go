@@ -103,7 +103,7 @@ func (s *slow) Primary(string) routing.Primary {
 func TestAbandon_HoldsNobodyUp(t *testing.T) {
 	view := &slow{asked: make(chan struct{}), disk: make(chan struct{})}
 	g, err := proxy.New(
-		proxy.Config{Node: "n2", Live: routing.Live{Cluster: view}, Instances: []serverside.Instance{{Group: "g"}}},
+		proxy.Config{Node: "n2", Cluster: view, Instances: []serverside.Instance{{Group: "g"}}},
 	)
 	if err != nil {
 		t.Fatal(err)

@@ -77,7 +77,7 @@ func NewAppGate(cfg AppConfig) (*AppGate, error) {
 		return nil, fmt.Errorf("%w: an application gate needs an ID", hastate.ErrInvalid)
 	}
 	a := &AppGate{cfg: cfg, ready: make(chan struct{})}
-	portConfig := &Config{Settings: Settings{Limits: DefaultLimits}, Logger: loggerOrDiscard(cfg.Logger)}
+	portConfig := &Config{Limits: DefaultLimits, Logger: loggerOrDiscard(cfg.Logger)}
 	a.front = newFront(a, portConfig, a.requests.Load)
 	a.ctx, a.cancel = context.WithCancel(context.Background())
 	return a, nil

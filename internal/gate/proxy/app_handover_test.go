@@ -55,13 +55,11 @@ func TestAppGate_RoutesWaitingRequestsAgain(t *testing.T) {
 						Node:     n.ID,
 						Quorum:   true,
 						Settings: proxy.Settings{Routes: routes, Limits: proxy.Limits{HoldTime: time.Hour}},
-						Table: routing.Table{
-							Groups: map[string]routing.Group{
-								"old": {Primary: routing.Primary{Exists: true}},
-								"new": {Primary: routing.Primary{Exists: true, Node: n.ID, Epoch: 1}},
-							},
-							Peers: map[string]routing.Peer{n.ID: {Address: n.Address, Pass: n.Gate.Pass()}},
+						Groups: map[string]routing.Group{
+							"old": {Primary: routing.Primary{Exists: true}},
+							"new": {Primary: routing.Primary{Exists: true, Node: n.ID, Epoch: 1}},
 						},
+						Peers: map[string]routing.Peer{n.ID: {Address: n.Address, Pass: n.Gate.Pass()}},
 					}).WithPasses("laptop", time.Now().Add(time.Hour))
 				}
 				app, address := runAppGate(t)

@@ -24,9 +24,7 @@ func TestOwner_LaterChecksReadTheChangedBody(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cfg := Config{ClusterID: func() string { return "c1" }}
-	cfg.APIKeys = keys
-	cfg.Balance = BalanceSpread
+	cfg := Config{ClusterID: func() string { return "c1" }, APIKeys: keys, Balance: BalanceSpread}
 	g := newIdleGate(t, cfg)
 
 	signer := responses.Signer{Secret: "c1", Key: g.cfg.APIKeys.file.Name("k1")}

@@ -114,7 +114,7 @@ func (call *request) failureFor(err error) (failure *protocol.Failure, clientLef
 
 // unrouted returns what writeFailure needs to know of a request that is refused before it is opened.
 func unrouted(r *http.Request) *request {
-	return &request{Exchange: &exchange.Exchange{Facts: exchange.Facts{GRPC: isGRPC(r)}}}
+	return &request{Exchange: &exchange.Exchange{GRPC: isGRPC(r)}}
 }
 
 // setFailureHeaders tells a client whether and when to retry.

@@ -162,7 +162,7 @@ func (g *Gate) fetchModels(call *request, route Route, credentials http.Header, 
 	lookup.Began = time.Now()
 	lookup.RewriteHost = call.RewriteHost
 	lookup.KeyName = call.KeyName
-	lookup.head = head{host: call.head.host, address: address{base: call.head.base}}
+	lookup.head = head{host: call.head.host, base: call.head.base}
 	lookup.aimAt(target{route: route, info: reqinfo.New(http.MethodGet, "/v1/models", hasBody)})
 	lookup.Info.Idempotent = true
 	lookup.rewriting.pathChanged = true

@@ -78,9 +78,9 @@ func TestGate_Groups(t *testing.T) {
 	} {
 		g, err := New(Config{
 			Node:      "n1",
-			Live:      routing.Live{Cluster: emptyCluster{}},
+			Cluster:   emptyCluster{},
 			Instances: c.beside,
-			Settings:  Settings{Group: c.group, Routes: c.routes},
+			Group:     c.group, Routes: c.routes,
 		})
 		if err != nil {
 			t.Fatal(err)

@@ -21,10 +21,9 @@ import (
 func play(answers *badAnswers, script string) {
 	for step := range strings.FieldsSeq(script) {
 		wait.Elapse(time.Second)
-		request := answeredRequest{Identity: exchange.Identity{
+		request := answeredRequest{
 			Client:      netip.AddrFrom4([4]byte{step[0]}),
-			Fingerprint: uint64(step[1] - '0'),
-		}}
+			Fingerprint: uint64(step[1] - '0')}
 		if step[2] == '-' {
 			answers.addError(request, false)
 		} else {

@@ -177,7 +177,7 @@ func TestStreamError_AfterForwardedPart(t *testing.T) {
 func TestStreamError_DrainThroughPeer(t *testing.T) {
 	for _, c := range apiStreams {
 		drained := &exchange.Exchange{
-			Facts: exchange.Facts{Role: exchange.Member},
+			Role:  exchange.Member,
 			Owner: owner{cause: exchange.ErrDrained},
 		}
 		between, err := relay(drained, c.format, c.event, io.ErrClosedPipe)
@@ -227,7 +227,7 @@ type owner struct {
 func (o owner) Cause() error { return o.cause }
 
 func forClient() *exchange.Exchange {
-	return &exchange.Exchange{Facts: exchange.Facts{Role: exchange.Client}, Owner: owner{}}
+	return &exchange.Exchange{Role: exchange.Client, Owner: owner{}}
 }
 
 // The stream passes the server's gate, and then the client's.
@@ -236,7 +236,7 @@ func TestStreamError_Formats(t *testing.T) {
 		got, err := c.event+c.event[:len(c.event)-3], io.ErrUnexpectedEOF
 		for _, role := range []exchange.Role{exchange.Member, exchange.Client} {
 			x := &exchange.Exchange{
-				Facts: exchange.Facts{Role: role, Info: reqinfo.New(http.MethodPost, c.path, true)},
+				Role: role, Info: reqinfo.New(http.MethodPost, c.path, true),
 				Owner: owner{},
 				Body:  buffer.Whole([]byte(c.request), new(atomic.Int64)),
 			}

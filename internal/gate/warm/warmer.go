@@ -116,7 +116,7 @@ func (w *Warmer) Offer(r Request) {
 		w.metrics.drop(r.Group, droppedOverload)
 		return
 	}
-	j := &job{prompt: prompt{Request: r}, size: r.size(), since: time.Now()}
+	j := &job{Request: r, size: r.size(), since: time.Now()}
 	if w.offeredBytes.Add(j.size) <= w.cfg.QueueBytes {
 		select {
 		case w.offered <- j:

@@ -19,17 +19,20 @@ import (
 
 // config turns what people wrote into what the node takes.
 func (o Gate) config() (node.GateConfig, error) {
-	c := node.GateConfig{Listen: o.Listen, Advertise: o.Advertise}
-	c.StopTimeout = o.StopTimeout
-	c.Group = o.Group
-	c.AccessLog = o.AccessLog
-	c.Limits = proxy.Limits(o.Limits)
-	c.Resume = resume.Mode(o.Resume)
-	c.StreamText = !o.BufferText
-	c.StoreResponses = o.StoreResponses
-	c.Responses = proxy.ResponseLimits{TTL: o.ResponsesTTL, Quota: o.ResponsesQuota}
-	c.Warm = o.Warm
-	c.Warming = proxy.Warming(o.Warming)
+	c := node.GateConfig{
+		Listen:         o.Listen,
+		Advertise:      o.Advertise,
+		StopTimeout:    o.StopTimeout,
+		Group:          o.Group,
+		AccessLog:      o.AccessLog,
+		Limits:         proxy.Limits(o.Limits),
+		Resume:         resume.Mode(o.Resume),
+		StreamText:     !o.BufferText,
+		StoreResponses: o.StoreResponses,
+		Responses:      proxy.ResponseLimits{TTL: o.ResponsesTTL, Quota: o.ResponsesQuota},
+		Warm:           o.Warm,
+		Warming:        proxy.Warming(o.Warming),
+	}
 	for _, text := range o.TrustedProxies {
 		prefix, err := input.Prefix(text)
 		if err != nil {

@@ -37,7 +37,7 @@ func (q quiet) Changed() <-chan struct{} {
 func TestRun_NotAtRenewals(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	s := quiet{still: still{t: t}, looked: cancel}
+	s := quiet{t: t, looked: cancel}
 	c, err := New(Config{
 		NodeID: "n1", Term: 1, Nominations: new(atomic.Uint32), State: s, Proposer: s, Peers: s,
 		StoredAt: func(uint64) clock.Instant { return 0 }, Profile: election.Lan,
@@ -55,7 +55,7 @@ func TestRun_NotAtRenewals(t *testing.T) {
 func TestElected_NoInstance(t *testing.T) {
 	now := &clock.Fake{}
 	now.Advance(time.Hour)
-	s := &reported{still: still{t: t, group: &pb.Group{Name: "g"}}}
+	s := &reported{t: t, group: &pb.Group{Name: "g"}}
 	c, err := New(Config{
 		NodeID: "n1", Term: 1, Nominations: new(atomic.Uint32), State: s, Proposer: s, Peers: s, Clock: now,
 		StoredAt: func(uint64) clock.Instant { return 0 }, Profile: election.Lan,

@@ -76,7 +76,7 @@ func TestRelieve_Not(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			g := &pb.Group{Name: "g", Epoch: epoch, Holder: "n1", Phase: pb.GroupPhase_GROUP_PHASE_SERVING}
 			s := asleep{
-				still:   still{t: t, group: g, rollout: c.rollout},
+				t: t, group: g, rollout: c.rollout,
 				history: c.history,
 				primary: new(atomic.Int32),
 				others:  new(atomic.Int32),

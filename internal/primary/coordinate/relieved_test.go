@@ -72,7 +72,7 @@ func TestAdvance_SwitchoverNotDone(t *testing.T) {
 		},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			s := &rolling{history: test.history, still: still{
+			s := &rolling{history: test.history,
 				t: t,
 				group: &pb.Group{
 					Name:         "g",
@@ -81,8 +81,7 @@ func TestAdvance_SwitchoverNotDone(t *testing.T) {
 					Phase:        pb.GroupPhase_GROUP_PHASE_VACANT,
 					DesiredModel: target,
 				},
-				rollout: &pb.Rollout{Group: "g", Phase: pb.RolloutPhase_ROLLOUT_PHASE_RUNNING, Target: target},
-			}}
+				rollout: &pb.Rollout{Group: "g", Phase: pb.RolloutPhase_ROLLOUT_PHASE_RUNNING, Target: target}}
 			c, err := New(Config{
 				NodeID: "n1", Term: 1, Nominations: new(atomic.Uint32), State: s, Proposer: s, Peers: s,
 				StoredAt: func(uint64) clock.Instant { return 0 }, Profile: election.Lan,

@@ -15,7 +15,7 @@ import (
 // One try that finds nobody strands no group, and one that finds somebody ends it.
 func TestStranded(t *testing.T) {
 	s := &reported{
-		still:     still{t: t, group: &pb.Group{Name: "g"}},
+		t: t, group: &pb.Group{Name: "g"},
 		instances: []*pb.Instance{{NodeId: "n2"}, {NodeId: "n3"}},
 	}
 	c, err := New(Config{

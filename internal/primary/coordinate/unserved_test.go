@@ -23,7 +23,7 @@ func TestDemoteFailedGrants(t *testing.T) {
 		"aaccbbaa": "bca",
 	} {
 		var history []*pb.Transition
-		for _, to := range strings.Split(grants, "") {
+		for to := range strings.SplitSeq(grants, "") {
 			outcome := pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED
 			if to != strings.ToLower(to) {
 				outcome = pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING

@@ -311,7 +311,7 @@ func (r *Reloader) acceptReload(
 ) bool {
 	for ctx.Err() == nil {
 		req := reloadRequest{
-			Request:   Request{Force: true},
+			Force:     true,
 			unchanged: true,
 			respond:   func(Response) {},
 		}

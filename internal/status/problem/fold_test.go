@@ -34,7 +34,7 @@ func atServer(code Code, node string) Problem {
 }
 
 func inGroup(code Code, group string) Problem {
-	return Problem{Code: code, Subject: Subject{Group: group}}
+	return Problem{Code: code, Group: group}
 }
 
 func TestFold(t *testing.T) {
@@ -57,7 +57,7 @@ func TestFold(t *testing.T) {
 		"a lost host": {
 			[]Problem{
 				inGroup(NoStandby, "chat"), atNode(GateUnreachable, "b-chat").From("a"),
-				{Code: HostUnreachable, Subject: Subject{Host: "b"}},
+				{Code: HostUnreachable, Host: "b"},
 			},
 			[]Code{HostUnreachable},
 		},
@@ -89,7 +89,7 @@ func TestFold(t *testing.T) {
 			[]Code{ServerSlow, NoStandby},
 		},
 		"a lost host does not explain a server on another": {
-			[]Problem{{Code: HostUnreachable, Subject: Subject{Host: "b"}}, atServer(ServerNotReady, "a-chat")},
+			[]Problem{{Code: HostUnreachable, Host: "b"}, atServer(ServerNotReady, "a-chat")},
 			[]Code{HostUnreachable, ServerNotReady},
 		},
 		"a code of a later release": {

@@ -131,14 +131,12 @@ func (p Problem) Proto() *pb.Problem {
 // FromProto undoes Proto.
 func FromProto(message *pb.Problem) Problem {
 	p := Problem{
-		Code: cmp.Or(Code(message.GetCode()), Other),
-		Subject: Subject{
-			Host:  message.GetHost(),
-			Node:  message.GetNodeId(),
-			Group: message.GetGroup(),
-			Key:   message.GetKey(),
-			Item:  message.GetItem(),
-		},
+		Code:       cmp.Or(Code(message.GetCode()), Other),
+		Host:       message.GetHost(),
+		Node:       message.GetNodeId(),
+		Group:      message.GetGroup(),
+		Key:        message.GetKey(),
+		Item:       message.GetItem(),
 		Evidence:   message.GetEvidence(),
 		Advice:     message.GetAdvice(),
 		ReportedBy: message.GetReportedBy(),

@@ -235,8 +235,8 @@ func (b *bolt) checkEntries() (err error) {
 		}
 	}
 	left := int64(checkBytes)
-	for i := len(b.found) - 1; i >= 0; i-- {
-		for index := b.found[i].Last; index >= b.found[i].First && index != 0; index-- {
+	for _, found := range slices.Backward(b.found) {
+		for index := found.Last; index >= found.First && index != 0; index-- {
 			if err := b.read(index, &l); err != nil {
 				return err
 			}

@@ -5,6 +5,7 @@ package faultnet
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -153,10 +154,8 @@ func (n *Network) HoldResponses(caller, callee raft.ServerID, kinds ...string) *
 	h := &hold{
 		caller: caller, callee: callee,
 		match: func(kind string) bool {
-			for _, k := range kinds {
-				if k == kind {
-					return true
-				}
+			if slices.Contains(kinds, kind) {
+				return true
 			}
 			return len(kinds) == 0
 		},

@@ -59,7 +59,7 @@ func NewWorld(t testing.TB) *World {
 func (w *World) Add(id string, handler http.Handler, change ...func(*proxy.Config)) *Node {
 	w.t.Helper()
 	n := &Node{World: w, ID: id, ready: true}
-	cfg := proxy.Config{Node: id, Live: routing.Live{Cluster: &view{node: n}}}
+	cfg := proxy.Config{Node: id, Cluster: &view{node: n}}
 	if handler != nil {
 		cfg.Instances = []serverside.Instance{n.startInstance(handler)}
 	}

@@ -191,7 +191,7 @@ func TestBalance_FullPoolIsNotSearched(t *testing.T) {
 	t.Parallel()
 	servers := make([]balance.Server, 32)
 	for i := range servers {
-		servers[i] = balance.Server{Node: strconv.Itoa(i), Report: balance.Report{Capacity: 4, Window: 4, Running: 4}}
+		servers[i] = balance.Server{Node: strconv.Itoa(i), Capacity: 4, Window: 4, Running: 4}
 	}
 	servers[20].Running = 3
 	var s Request

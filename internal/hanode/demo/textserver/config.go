@@ -141,7 +141,7 @@ func Parse(args []string, out io.Writer) (Config, error) {
 		return Config{}, fmt.Errorf("%w: unexpected argument %q: all settings are flags",
 			hastate.ErrInvalid, flags.Arg(0))
 	}
-	for _, n := range strings.Split(nodes, ",") {
+	for n := range strings.SplitSeq(nodes, ",") {
 		if n = strings.TrimSpace(n); n != "" {
 			cfg.Hastate = append(cfg.Hastate, n)
 		}

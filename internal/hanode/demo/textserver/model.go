@@ -99,7 +99,7 @@ var spaces = regexp.MustCompile(`\s+`)
 // tokens splits a text, one paragraph after the other.
 func tokens(text string) []string {
 	out := []string{paragraph}
-	for _, p := range strings.Split(text, paragraph) {
+	for p := range strings.SplitSeq(text, paragraph) {
 		if p = strings.TrimSpace(spaces.ReplaceAllString(p, " ")); p != "" {
 			out = append(append(out, pieces.FindAllString(p, -1)...), paragraph)
 		}

@@ -5,6 +5,7 @@ package load
 import (
 	"context"
 	"errors"
+	"maps"
 	"math/rand/v2"
 	"sync"
 	"sync/atomic"
@@ -172,8 +173,6 @@ func (e *epochs) all() map[string]uint64 {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	all := make(map[string]uint64, len(e.newest))
-	for g, epoch := range e.newest {
-		all[g] = epoch
-	}
+	maps.Copy(all, e.newest)
 	return all
 }

@@ -18,7 +18,7 @@ import (
 func (r *Rig) runInit() error {
 	const host = "localhost"
 	plan, err := provision.NewPlan(provision.Request{
-		Dir: filepath.Join(r.options.Dir, "init"), Hosts: []string{host}, Settings: provision.Settings{Preset: "vllm"},
+		Dir: filepath.Join(r.options.Dir, "init"), Hosts: []string{host}, Preset: "vllm",
 	})
 	if err == nil {
 		err = plan.Write()

@@ -43,7 +43,7 @@ func reloaded(p *proc.Process) (pids []int) {
 	lists, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", p.Pid())) // the pattern is valid
 	for _, list := range lists {
 		children, _ := os.ReadFile(list) // the thread may have exited
-		for _, child := range strings.Fields(string(children)) {
+		for child := range strings.FieldsSeq(string(children)) {
 			args, _ := os.ReadFile(filepath.Join("/proc", child, "cmdline")) //nolint:gosec // a PID from the kernel
 			pid, err := strconv.Atoi(child)
 			if err == nil && strings.Contains(string(args), "\x00"+reload.Flag+"\x00") {
