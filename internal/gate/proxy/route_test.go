@@ -10,7 +10,6 @@ import (
 
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/gate/protocol"
-	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/gate/serverside"
 )
 

@@ -12,7 +12,6 @@ import (
 	"github.com/hastate/hastate/internal/engine/evidence"
 	"github.com/hastate/hastate/internal/engine/preset"
 	"github.com/hastate/hastate/internal/engine/tracker"
-	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
