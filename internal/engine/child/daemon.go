@@ -70,6 +70,8 @@ func (c *Child) noteAnswers(status adapter.Status) {
 	case c.state.Phase != Running:
 	case status.Code == condition.WrongAnswers, status.Code == condition.StillWrong:
 		c.weightsAreSuspect = true
+	case status.Code == condition.Errors: // errors count as wrong answers only until a canary fails too
+		c.weightsAreSuspect = false
 	case status.Code == condition.None && status.State == pb.InstanceState_INSTANCE_STATE_READY:
 		c.weightsAreSuspect = false
 	}

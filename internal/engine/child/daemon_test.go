@@ -101,7 +101,7 @@ func TestDaemon_IsRestartedOnlyForWrongAnswers(t *testing.T) {
 		stays bool
 	}{
 		"a crash":                    {[]condition.Code{condition.None}, true},
-		"errors":                     {[]condition.Code{condition.Errors}, true},
+		"errors":                     {[]condition.Code{condition.WrongAnswers, condition.Errors}, true},
 		"wrong answers":              {[]condition.Code{condition.WrongAnswers}, false},
 		"wrong answers, then a hang": {[]condition.Code{condition.WrongAnswers, condition.Stalled}, false},
 		"wrong answers that ended":   {[]condition.Code{condition.WrongAnswers, condition.None}, true},

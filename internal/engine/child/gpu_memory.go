@@ -31,11 +31,15 @@ const (
 var (
 	// outOfGPUMemory matches what servers print when a start finds too little GPU memory.
 	outOfGPUMemory = regexp.MustCompile(`(?i)` + strings.Join([]string{
-		`(?:CUDA|HIP|cudaMalloc)[^\n]{0,40}out of memory`, // PyTorch, llama.cpp and ONNX Runtime
+		// PyTorch, llama.cpp and ONNX Runtime
+		`(?:CUDA|HIP|GPU)[^\n]{0,40}out of memory`,
 		`CUBLAS_STATUS_ALLOC_FAILED`,
-		`Free memory on device .* is less than desired`, // vLLM
-		`No available memory for the cache blocks`,      // vLLM
-		`Not enough memory\. .*mem-fraction-static`,     // SGLang
+		// vLLM
+		`Free memory on device .* is less than`,
+		`No available memory for the cache blocks`,
+		`larger than the available KV cache memory`,
+		// SGLang
+		`Not enough memory\. .*mem-fraction-static`,
 	}, "|"))
 
 	// gpuProcessLine matches a process's ID, MiB and name. The last two may be a remark such as [N/A].

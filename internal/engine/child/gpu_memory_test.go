@@ -117,6 +117,8 @@ func TestOutOfGPUMemory(t *testing.T) {
 		"ValueError: No available memory for the cache blocks. Try increasing `gpu_memory_utilization`":       true,
 		"RuntimeError: Not enough memory. Please try to increase --mem-fraction-static.":                      true,
 		"allocating 4403.49 MiB on device 0: cudaMalloc failed: out of memory":                                true,
+		"RuntimeError: GPU driver error 2: out of memory":                                                     true,
+		"KV cache is needed, which is larger than the available KV cache memory (0.5 GiB).":                   true,
 		"RuntimeError: DefaultCPUAllocator: can't allocate memory":                                            false,
 		"using CUDA\nfatal error: runtime: out of memory":                                                     false,
 		"torch.AcceleratorError: CUDA error: device-side assert triggered":                                    false,
