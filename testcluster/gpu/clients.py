@@ -8,6 +8,7 @@ import json
 import multiprocessing
 import os
 import secrets
+import signal
 import statistics
 import time
 from collections.abc import Iterator, Sequence
@@ -114,6 +115,8 @@ class Process:
 
     @classmethod
     def join(cls, started: Event, stopping: Event) -> None:
+        for ending in signal.SIGINT, signal.SIGHUP:  # the run gets them too, and then stops its clients
+            signal.signal(ending, signal.SIG_IGN)
         cls.started = started
         cls.stopping = stopping
 

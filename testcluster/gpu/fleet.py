@@ -73,6 +73,9 @@ class Daemon:
         with self.log.open("ab") as log:
             return subprocess.Popen(self.command, env=self.env, stdout=log, stderr=log, start_new_session=True)
 
+    def listens(self) -> bool:
+        return any(file.is_socket() for file in Path(self.env["TMPDIR"]).rglob("*"))
+
     def supervise(self) -> None:
         while not self.stopping.is_set():
             while self.process.poll() is None and not self.stopping.wait(0.1):
@@ -106,28 +109,36 @@ class Fleet:
         self.gate = Target(free_port(), plan.path)
         # shared_memory has all files in /dev/shm that a server was seen with.
         self.shared_memory: set[Path] = set()
-        # litter has those that are the run's to remove. A spare's lock would keep out another user's spares.
-        lock = Path(f"/dev/shm/hastate-spare-gpu-{machine.gpu}")
-        self.litter = {lock} if "spares" in plan.model and not lock.exists() else set()
+        # daemons_memory has those of the weights daemons.
+        self.daemons_memory: set[Path] = set()
+        self.spare_lock = Path(f"/dev/shm/hastate-spare-gpu-{machine.gpu}")
+        self.owns_spare_lock = "spares" in plan.model and not self.spare_lock.exists()
+        self.up: subprocess.Popen[bytes] | None = None
         self.last_status = ""
 
-        content: dict[str, Any] = {"hosts": HOSTS, "models": {counting.MODEL: plan.model}}
-        if not machine.has_gpu:
+    def start_daemons(self) -> None:
+        """Waits until they have loaded their weights, or a starting vLLM would count that memory as its own."""
+        for host, (command, variables) in zip(HOSTS, self.plan.daemons, strict=False):
+            node = f"{host}-{counting.MODEL}-gpu{self.machine.gpu}"
+            data = self.directory / "data/cluster/nodes" / node
+            env = self.env | variables | {"HASTATE_WEIGHTS_DAEMON_OF": str(data), "SPT_NOENV": "1"}
+            self.daemons.append(Daemon(command, env, self.logs / f"daemon-{node}.log"))
+        self.machine.until("the daemons listen", lambda: all(daemon.listens() for daemon in self.daemons))
+
+    def start(self) -> None:
+        self.start_daemons()
+        content: dict[str, Any] = {"hosts": HOSTS, "models": {counting.MODEL: self.plan.model}}
+        if not self.machine.has_gpu:
             content["profile"] = "wan"  # the servers compete with the nodes for the CPU
         (self.directory / "fleet.yaml").write_text(json.dumps(content, indent=2))
-        command = [str(machine.binaries / "hactl"), "up", "--dir", str(self.directory)]
+        command = [str(self.machine.binaries / "hactl"), "up", "--dir", str(self.directory)]
         command += ["--listen", f"127.0.0.1:{self.gate.port}"]
         with (self.logs / "up.log").open("wb") as log:
-            self.up = subprocess.Popen(command, env=self.env, stdout=log, stderr=log, process_group=0)
+            self.up = subprocess.Popen(command, env=self.env, stdout=log, stderr=log, start_new_session=True)
 
-    def await_start(self) -> None:
         self.machine.until("the nodes run", lambda: "Waiting for the model servers" in self.output(), 30)
         nodes = re.findall(rf"^(\S*{counting.MODEL}\S*) runs as process", self.output(), re.MULTILINE)
         self.servers = [Server(node, self.logs / f"{node}.log") for node in nodes]
-        for server, (command, variables) in zip(self.servers, self.plan.daemons, strict=False):
-            data = self.directory / "data/cluster/nodes" / server.node
-            env = self.env | variables | {"HASTATE_WEIGHTS_DAEMON_OF": str(data), "SPT_NOENV": "1"}
-            self.daemons.append(Daemon(command, env, self.logs / f"daemon-{server.node}.log"))
 
         def is_ready() -> bool:
             output = self.output()
@@ -141,7 +152,7 @@ class Fleet:
 
     def output(self) -> str:
         """Returns what `hactl up` has printed, unless it has ended."""
-        ended = self.up.poll() is not None
+        ended = self.up is None or self.up.poll() is not None
         text = (self.logs / "up.log").read_text(errors="replace")
         if ended:
             raise Failure(f"hactl up has ended: {text.strip()[-400:]}")
@@ -177,7 +188,7 @@ class Fleet:
         for server in self.servers:
             self.shared_memory |= processes.shared_memory(server.pid())
         for daemon in self.daemons:
-            self.litter |= processes.shared_memory(daemon.process.pid)
+            self.daemons_memory |= processes.shared_memory(daemon.process.pid)
 
     def await_replacement(self, server: Server, old_pid: int) -> None:
         def is_replaced() -> bool:
@@ -189,16 +200,19 @@ class Fleet:
 
     def stop(self) -> None:
         """Stops the fleet as Ctrl-C does. It may be called again."""
-        if self.up.poll() is None:
+        if self.up and self.up.poll() is None:
             self.note(f"hactl history\n{self.hactl('history', counting.MODEL)}")
             self.up.send_signal(signal.SIGINT)
-        try:
-            self.up.wait(STOP_SECONDS)
-        except subprocess.TimeoutExpired:
-            self.up.kill()  # its nodes end with it, and their servers with them
+            try:
+                self.up.wait(STOP_SECONDS)
+            except subprocess.TimeoutExpired:
+                self.up.kill()  # its nodes end with it, and their servers with them
         for daemon in self.daemons:
             daemon.stop()
-        for file in self.litter:
+
+    def clean_up(self) -> None:
+        """Removes what the run itself has left in /dev/shm. A spare's lock would keep out another user's spares."""
+        for file in self.daemons_memory | ({self.spare_lock} if self.owns_spare_lock else set()):
             file.unlink(missing_ok=True)
 
 

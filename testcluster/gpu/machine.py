@@ -64,6 +64,8 @@ class Machine:
     # gpu is the number that nvidia-smi gives it.
     gpu: str
     gpu_mib: int
+    # foreign_mib were in use before the run.
+    foreign_mib: int
     description: str
     # vllm is its version, or empty.
     vllm: str
@@ -77,7 +79,13 @@ class Machine:
         return self.device == "cuda"
 
     def used_mib(self) -> int:
-        return int(query_gpu(self.gpu, "memory.used")[0]) if self.has_gpu else 0
+        """Returns how much of the GPU the run uses."""
+        return int(query_gpu(self.gpu, "memory.used")[0]) - self.foreign_mib if self.has_gpu else 0
+
+    def shows_process(self, pid: int) -> bool:
+        """Reports whether nvidia-smi lists a process. In a container, it may show other IDs, or none."""
+        query = ["nvidia-smi", "--query-compute-apps=pid", "--format=csv,noheader", "-i", self.gpu]
+        return str(pid) in output_of(*query, env=self.env).replace(",", " ").split()
 
     def until(self, what: str, check: Callable[[], object], seconds: float = 120) -> None:
         """Waits for a condition. A CPU gets five times as long, because it also does the GPU's work."""
@@ -111,7 +119,7 @@ def inspect(binaries: Path, work: Path, gpu: str) -> Machine:
     elif Path("/dev/nvidiactl").exists():
         raise Failure(f"this host has NVIDIA's driver, but PyTorch {software['torch']} cannot use GPU {gpu}")
     else:
-        total = "0"
+        total = used = "0"
         hardware = "NO GPU: all figures are a CPU's, and CUDA's faults are imitated"
         env |= imitate_nvidia_smi(work)
 
@@ -122,6 +130,7 @@ def inspect(binaries: Path, work: Path, gpu: str) -> Machine:
         device="cuda" if software["cuda"] else "cpu",
         gpu=gpu,
         gpu_mib=int(total),
+        foreign_mib=int(used),
         description=f"{hardware}; {os.cpu_count()} cores; PyTorch {software['torch']}; {vllm}; {version}",
         vllm=software["vllm"],
         vllm_has_daemon=software["preload"],

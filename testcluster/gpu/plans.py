@@ -34,8 +34,8 @@ def add_daemons(machine: Machine, plan: Plan, command: list[str]) -> Plan:
     plan.model["env"]["HASTATE_WEIGHTS_DAEMON"] = shlex.join(command)
     plan.model["per_host"] = {}
     for host in plan.model["hosts"]:
-        directory = machine.work / f"tmp{host[-1]}"
-        directory.mkdir(exist_ok=True)
+        directory = machine.work / f"{plan.name[0]}{host[-1]}"  # a socket's path has at most 107 bytes
+        directory.mkdir()
         own = {"TMPDIR": str(directory)}
         plan.model["per_host"][host] = {"env": own}
         plan.daemons.append((command, plan.model["env"] | own))

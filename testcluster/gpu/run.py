@@ -24,8 +24,10 @@ GPU_MINUTES = 10
 CPU_MINUTES = 60
 # ENDING_SECONDS of that time are for the last stop and the report.
 ENDING_SECONDS = 30
+# No fleet is started with less than FLEET_SECONDS left.
+FLEET_SECONDS = 90
 
-type Step = Callable[[Fleet, Row], None]
+Step = Callable[[Fleet, Row], None]
 
 
 @dataclass
@@ -89,10 +91,11 @@ def run_part(machine: Machine, part: Part, rows: list[Row]) -> None:
     if part.skipped:
         add("all").skipped = part.skipped
         return
+    if time.monotonic() + FLEET_SECONDS > machine.deadline:
+        add("all").skipped = f"too little time is left: run it alone, with RUN={part.name}"
+        return
     first = add("start")
     try:
-        if time.monotonic() > machine.deadline:
-            raise Failure(f"not run, because the time was up: run it alone with RUN={part.name}")
         fleet = Fleet(machine, part.plan(machine))
     except Failure as error:
         first.problems.append(str(error))
@@ -107,6 +110,7 @@ def run_part(machine: Machine, part: Part, rows: list[Row]) -> None:
         run_step(fleet, add("planned stop"), steps.planned_stop)
     finally:
         fleet.stop()
+        fleet.clean_up()
 
 
 def from_whole(step: Step, fleet: Fleet, row: Row) -> None:
@@ -120,7 +124,7 @@ def from_whole(step: Step, fleet: Fleet, row: Row) -> None:
 def run(options: argparse.Namespace, work: Path) -> bool:
     began = time.monotonic()
     options.report.parent.mkdir(parents=True, exist_ok=True)
-    options.report.write_bytes(b"")  # a path that cannot be written must not cost a run
+    options.report.touch()  # a path that cannot be written must not cost a run
     machine = inspect(options.bin.resolve(), work, str(options.gpu))
     minutes = options.minutes or (GPU_MINUTES if machine.has_gpu else CPU_MINUTES)
     machine.deadline = began + 60 * minutes - ENDING_SECONDS
@@ -142,7 +146,7 @@ def run(options: argparse.Namespace, work: Path) -> bool:
     text = report.table(machine, rows, time.monotonic() - began)
     report.write_archive(options.report, machine, rows, text)
     print(f"\n{text}The table and the logs are in {options.report}")
-    return not any(row.problems for row in rows)
+    return any(row.result() == "ok" for row in rows) and not any(row.problems for row in rows)
 
 
 def main() -> None:
@@ -154,7 +158,8 @@ def main() -> None:
     parser.add_argument("--report", type=Path, default=Path("bin/gpu-report.tar.gz"), help="the archive to write")
     options = parser.parse_args()
 
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    for ending in signal.SIGTERM, signal.SIGHUP:
+        signal.signal(ending, signal.default_int_handler)
     try:
         with tempfile.TemporaryDirectory(prefix="gpu-") as work:
             passed = run(options, Path(work))

@@ -63,7 +63,7 @@ def summary(answer: tuple[int, str]) -> str:
 
 def start(fleet: Fleet, row: Row) -> None:
     began = time.monotonic()
-    fleet.await_start()
+    fleet.start()
     row.back = time.monotonic() - began
     if fleet.machine.has_gpu:
         row.notes.append(f"{fleet.machine.used_mib() / 1024:.0f} GiB in use")
@@ -136,7 +136,7 @@ def lasting_error(fleet: Fleet, row: Row) -> None:
 
 def stuck_kernel(fleet: Fleet, row: Row) -> None:
     """The node would restart the server after 10 minutes. So the step kills it, once it is ejected."""
-    server = fleet.servers[1]
+    server = fleet.servers[0]
     with ThreadPoolExecutor() as background, under_load(fleet, row):
         began = time.monotonic()
         background.submit(server.direct().complete, "#stuck", clients.TIMEOUT_SECONDS)
@@ -156,7 +156,7 @@ def stuck_kernel(fleet: Fleet, row: Row) -> None:
 
 def full_gpu(fleet: Fleet, row: Row) -> None:
     """A server dies while another process takes all memory that is free. That ends after two failed starts."""
-    server = fleet.servers[0]
+    server = fleet.servers[1]
     command = [sys.executable, str(HERE / "fill.py"), fleet.machine.device]
     pipe = subprocess.PIPE
     with under_load(fleet, row):
@@ -165,7 +165,10 @@ def full_gpu(fleet: Fleet, row: Row) -> None:
             os.kill(server.pid(), signal.SIGKILL)
             problem = r"lack of GPU memory(.*); the next try is"
             fleet.machine.until("status shows the cause", lambda: re.search(problem, fleet.status()))
-            row.expect(f"process {filler.pid} " in fleet.status(), "status does not name the process that fills it")
+            if fleet.machine.shows_process(filler.pid):
+                row.expect(f"process {filler.pid} " in fleet.status(), "status does not name the process that fills it")
+            else:
+                row.notes.append("nvidia-smi does not show this machine's process IDs")
             failed_start = re.search(r"torch\.\w*Error: CUDA[^.]*", server.log.read_text().rpartition("Traceback")[2])
             row.facts["a start on a full GPU"] = failed_start[0] if failed_start else ""
 
@@ -225,7 +228,9 @@ def planned_stop(fleet: Fleet, row: Row) -> None:
     began = time.monotonic()
     fleet.stop()
     row.notes.append(f"took {time.monotonic() - began:.1f} s")
-    row.expect(fleet.up.returncode == 0, f"hactl up has exited with {fleet.up.returncode}")
+    row.expect(fleet.up and fleet.up.returncode == 0, "hactl up has not ended in order")
     row.expect(not any(map(processes.exists, family)), "a process is left")
-    left = sorted(str(file) for file in fleet.shared_memory if file.exists())
+    left = sorted(str(file) for file in fleet.shared_memory - fleet.daemons_memory if file.exists())
     row.expect(not left, f"shared memory is left: {left}")
+    if sizes := [file.stat().st_size for file in fleet.daemons_memory if file.exists()]:
+        row.notes.append(f"the daemons, which hastate does not clean up after, left {sum(sizes) >> 10} KiB in /dev/shm")
