@@ -108,7 +108,6 @@ linters:
             - github.com/hastate/hastate$
             - github.com/hastate/hastate/internal/state/cause$
             - github.com/hastate/hastate/internal/state/feature$
-            - github.com/hastate/hastate/internal/state/wire$
             - github.com/hastate/hastate/proto/
             - google.golang.org/protobuf/
         failover:

@@ -18,7 +18,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate/internal/state"
-	"github.com/hastate/hastate/internal/state/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -70,7 +69,7 @@ func FuzzEntry(f *testing.F) {
 		var encoded [2][]byte
 		var stores [2]mapKV
 		for i := range encoded {
-			e, err := state.DecodeEntry(new(wire.Decoder), data)
+			e, err := state.DecodeEntry(data)
 			if err != nil {
 				return
 			}

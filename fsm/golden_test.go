@@ -19,7 +19,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate/internal/state"
-	"github.com/hastate/hastate/internal/state/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -350,7 +349,7 @@ func TestGoldenBytes(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			e, err := state.DecodeEntry(new(wire.Decoder), b)
+			e, err := state.DecodeEntry(b)
 			if err != nil || !proto.Equal(e.GetCommands()[0], goldenCommands()[kind]) {
 				t.Errorf("%s is decoded as %v, %v", name, e, err)
 			}

@@ -22,7 +22,6 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/state"
-	"github.com/hastate/hastate/internal/state/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -123,8 +122,6 @@ func (o *Options) fill() error {
 type Machine struct {
 	opts Options
 	ring *ring
-	// decoder is that of the one goroutine that applies.
-	decoder wire.Decoder
 
 	// ctx ends when Close begins. Close waits for tasks: the flusher, and the
 	// closing of files that were replaced.

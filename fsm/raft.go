@@ -40,9 +40,8 @@ func (m *Machine) applyLog(l *raft.Log) (response any) {
 	}
 	var entry *pb.Entry
 	if l.Type == raft.LogCommand {
-		defer m.decoder.Reset()
 		var err error
-		if entry, err = state.DecodeEntry(&m.decoder, l.Data); err != nil {
+		if entry, err = state.DecodeEntry(l.Data); err != nil {
 			return m.halt(fmt.Errorf("log entry %d of term %d: %w", l.Index, l.Term, err))
 		}
 	}

@@ -45,7 +45,7 @@ func TestAllocationsPerOperation(t *testing.T) {
 		}{
 			{"write", write, 1, 30, 640},
 			{"read", get, 1, 30, 207},
-			{"write", write, 256, 8, 63},
+			{"write", write, 256, 8, 91},
 			{"read", get, 256, 8, 22},
 		} {
 			// The lowest of several samples leaves out connection setup and background work.

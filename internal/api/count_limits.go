@@ -148,8 +148,6 @@ type wireField struct {
 	kind   protowire.Type
 	// value excludes the tag and the length prefix.
 	value []byte
-	// whole includes them.
-	whole []byte
 	// err alone is set if the rest of the message is malformed.
 	err error
 }
@@ -167,15 +165,14 @@ func wireFields(message []byte) iter.Seq[wireField] {
 				yield(wireField{err: protowire.ParseError(valueLen)})
 				return
 			}
-			f := wireField{number: number, kind: kind, whole: message[:tagLen+valueLen]}
-			f.value = f.whole[tagLen:]
+			f := wireField{number: number, kind: kind, value: message[tagLen : tagLen+valueLen]}
 			if kind == protowire.BytesType {
 				f.value, _ = protowire.ConsumeBytes(f.value)
 			}
 			if !yield(f) {
 				return
 			}
-			message = message[len(f.whole):]
+			message = message[tagLen+valueLen:]
 		}
 	}
 }

@@ -8,11 +8,11 @@ import (
 	"sync"
 
 	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/api/rpc"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/state/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -102,8 +102,6 @@ func (p *pipeline) startItems(message []byte) error {
 	if err := pipelineItemCount.check(message); err != nil {
 		return err
 	}
-	var decoder wire.Decoder
-	var one pb.PipelineRequest
 	for f := range wireFields(message) {
 		if f.err != nil {
 			return undecodable(f.err)
@@ -118,11 +116,10 @@ func (p *pipeline) startItems(message []byte) error {
 			p.answer(pipelineItemID(f.value), resultBytes, nil, err, true)
 			continue
 		}
-		one.Items = one.Items[:0]
-		if err := decoder.PipelineRequest(f.whole, &one); err != nil {
+		item := &pb.PipelineItem{}
+		if err := proto.Unmarshal(f.value, item); err != nil {
 			return undecodable(err)
 		}
-		item := one.GetItems()[0]
 		size := len(f.value) + resultBytes*len(item.GetOps())
 		switch {
 		case !p.admit(size):

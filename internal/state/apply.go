@@ -6,8 +6,9 @@ import (
 	"errors"
 	"fmt"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/hastate/hastate/internal/state/feature"
-	"github.com/hastate/hastate/internal/state/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -51,17 +52,17 @@ func hasOps(cmd *pb.Command) bool {
 
 // DecodeEntry reads the payload of a log entry. It refuses what it would not
 // Apply completely: going on without it would silently make this node's state
-// another one than that of the others. The entry is good until d is reset.
-func DecodeEntry(d *wire.Decoder, data []byte) (*pb.Entry, error) {
+// another one than that of the others.
+func DecodeEntry(data []byte) (*pb.Entry, error) {
 	entry := &pb.Entry{}
-	if err := d.Entry(data, entry); err != nil {
+	if err := proto.Unmarshal(data, entry); err != nil {
 		return nil, fmt.Errorf("decode entry: %w", err)
 	}
 	if len(entry.ProtoReflect().GetUnknown()) > 0 {
 		return nil, fmt.Errorf("decode entry: %w", errUnknownCommand)
 	}
 	for i, cmd := range entry.GetCommands() {
-		if !hasOps(cmd) || !d.AllKnown() && !knownCommand(cmd) {
+		if !hasOps(cmd) || !knownCommand(cmd) {
 			return nil, fmt.Errorf("decode command %d: %w", i, errUnknownCommand)
 		}
 		if err := checkSupported(cmd); err != nil {
@@ -71,8 +72,8 @@ func DecodeEntry(d *wire.Decoder, data []byte) (*pb.Entry, error) {
 	return entry, nil
 }
 
-// Apply runs one command. It takes over cmd: parts of it become records, but none that wire.Decoder
-// uses again. The Result depends on the state before and on the arguments alone.
+// Apply runs one command. It takes over cmd: parts of it become records. The Result depends on the
+// state before and on the arguments alone.
 func (s *State) Apply(e Env, cmd *pb.Command) *pb.Result {
 	id := cmd.GetRequest()
 	if id != nil {

@@ -16,7 +16,7 @@ import (
 // sourceFiles are those of this package and of the packages of ours whose code it runs.
 func sourceFiles(t *testing.T) (files []string) {
 	t.Helper()
-	for _, pattern := range []string{"*.go", "wire/*.go", "feature/*.go", "cause/*.go"} {
+	for _, pattern := range []string{"*.go", "feature/*.go", "cause/*.go"} {
 		found, err := filepath.Glob(pattern)
 		if err != nil || len(found) == 0 {
 			t.Fatalf("no file matches %s: %v", pattern, err)
@@ -42,7 +42,6 @@ func TestPackageIsDeterministic(t *testing.T) {
 		"github.com/hastate/hastate": true,
 		"github.com/hastate/hastate/proto/hastate/v1":       true,
 		"github.com/hastate/hastate/internal/state/feature": true,
-		"github.com/hastate/hastate/internal/state/wire":    true,
 		"github.com/hastate/hastate/internal/state/cause":   true,
 		"google.golang.org/protobuf/reflect/protoreflect":   true,
 		"google.golang.org/protobuf/proto":                  true,

@@ -10,7 +10,6 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/hastate/hastate/internal/state/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -39,7 +38,7 @@ func TestKnown_EveryPlace(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if _, err := DecodeEntry(new(wire.Decoder), data); !errors.Is(err, errUnknownCommand) {
+			if _, err := DecodeEntry(data); !errors.Is(err, errUnknownCommand) {
 				t.Errorf("an unknown field of %s in the log is passed over: %v", m.Descriptor().FullName(), err)
 			}
 		})

@@ -15,7 +15,6 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/peerpb"
-	"github.com/hastate/hastate/internal/state/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -38,8 +37,7 @@ func through[M proto.Message](t *testing.T, m, got M) M {
 	if pipeline, ok := any(got).(*pb.PipelineRequest); ok { // as a node receives it
 		raw := RawMessage{Max: frames.Len()}
 		defer raw.Free()
-		pipeline.Reset()
-		err = errors.Join(Codec().Unmarshal(frames, &raw), new(wire.Decoder).PipelineRequest(raw.Bytes(), pipeline))
+		err = errors.Join(Codec().Unmarshal(frames, &raw), proto.Unmarshal(raw.Bytes(), pipeline))
 	} else {
 		err = Codec().Unmarshal(frames, got)
 	}
