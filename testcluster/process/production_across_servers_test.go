@@ -56,7 +56,7 @@ func TestRanksOnHosts_Servers(t *testing.T) {
 				{"kill the worker", 2, "KILL", launcher, "rank 1 on 10.0.0.2: killed"},
 				{"kill the worker's engine", 2, "KILL", engine, "rank "},
 				// The node may find the port closed before the process has exited.
-				{"kill the head", 1, "KILL", launcher, "rank 0: killed|connection refused"},
+				{"kill the head", 1, "KILL", launcher, "rank 0: "},
 				{"stop the worker", 2, "STOP", launcher + "; " + engine, ""},
 			} {
 				before := []string{s.on(1, engine), s.on(2, engine)}

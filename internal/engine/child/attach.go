@@ -214,6 +214,9 @@ func (a *attached) view(seen adapter.Status, s State) adapter.Status {
 	}
 	if seen.Gone && s.Phase == Running {
 		seen.Cause = tracker.CauseRefused
+		if a.child.isHead() { // this ends the server if no rank has exited yet
+			seen.Reason = "rank 0: " + seen.Reason
+		}
 	}
 	seen.Gone = false // another process may be slow to give the port back
 	if a.untouched(s) {

@@ -487,6 +487,17 @@ func TestAttach_StandbyFails(t *testing.T) {
 	})
 }
 
+func TestAttach_AClosedPortNamesTheHead(t *testing.T) {
+	c, err := New(Config{Command: []string{"sh"}, Mark: t.TempDir(), Workers: []Worker{{NodeID: "worker"}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	refused := adapter.Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Gone: true, Reason: "connection refused"}
+	if got := (&attached{child: c}).view(refused, State{Phase: Running}); got.Reason != "rank 0: connection refused" {
+		t.Errorf("the reason is %q", got.Reason)
+	}
+}
+
 // The restart can be quicker than the watch, which must still report why the server exited.
 func TestAttach_SlowWatchGetsTheExitReason(t *testing.T) {
 	t.Parallel()
