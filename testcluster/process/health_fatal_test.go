@@ -52,8 +52,8 @@ func TestHealthFatalStream(t *testing.T) {
 
 	f.awaitBoth(t, chat) // other requests are served as before
 	stop()
-	if got := <-crashes; got != 2 {
-		t.Errorf("it crashed %d servers, want 2", got)
+	if got := <-crashes; got != 3 {
+		t.Errorf("it crashed %d servers, want 3", got)
 	}
 }
 

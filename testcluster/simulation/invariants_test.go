@@ -5,7 +5,6 @@ package simulation
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 )
 
@@ -57,7 +56,7 @@ func (r *run) checkCall(id int, c call) {
 	if c.isWrong(j) && !c.garbled {
 		r.breaks(wrongContent, id, "%q", c.text)
 	}
-	if !c.failed() || j.fatal || c.garbled || c.rejected || r.looksFatal(id, c) {
+	if !c.failed() || j.fatal || c.garbled || c.rejected {
 		return
 	}
 
@@ -72,29 +71,6 @@ func (r *run) checkCall(id int, c call) {
 	case !c.reached && r.countServers((*engine).responds) > 0:
 		r.breaks(lastServerWithheld, id, "%v", c.err)
 	}
-}
-
-// countLoneCrash is called before a server crashes for a reason that no job has caused.
-func (r *run) countLoneCrash(e *engine) {
-	var jobs []int
-	e.change(func() {
-		for _, q := range e.requests {
-			if q.id != noJob {
-				jobs = append(jobs, q.id)
-			}
-		}
-	})
-	if len(jobs) == 1 {
-		r.change(func() { r.results[jobs[0]].loneCrashes++ })
-	}
-}
-
-// looksFatal reports whether a call was refused after two crashes in which its job ran alone. Nothing
-// that a gate can see tells such a job from a fatal one, which must not crash a third server.
-func (r *run) looksFatal(id int, c call) bool {
-	var loneCrashes int
-	r.change(func() { loneCrashes = r.results[id].loneCrashes })
-	return loneCrashes >= 2 && strings.Contains(c.err.Error(), "has crashed the model server")
 }
 
 // tcpRecovery is how long after an outage TCP may still deliver nothing: it doubles its timeouts,

@@ -17,8 +17,6 @@ type result struct {
 	pending bool
 	// lastEnded is when a client last stopped waiting for it.
 	lastEnded time.Duration
-	// loneCrashes counts the crashes in which it was the only job of its server.
-	loneCrashes int
 	// delivery is that of the latest call.
 	delivery delivery
 }

@@ -129,7 +129,6 @@ func (r *run) inject(f fault, a access) {
 	e := r.engines[f.server]
 	switch f.kind {
 	case crash:
-		r.countLoneCrash(e)
 		e.restart(r.engine.restart)
 	case hangEngine, hangRank, freeze:
 		e.hang(f.kind)

@@ -43,9 +43,7 @@ type SuspectRecord struct {
 	// Nodes are those whose servers crashed with it, once for each crash.
 	Nodes   []string
 	Refused bool
-	// RanAlone is Crash.Alone for its first crash.
-	RanAlone bool
-	// WasNew is set if it had only just begun then.
+	// WasNew is Crash.New for its first crash.
 	WasNew  bool
 	Expires time.Time
 	// Group is for status. It is set only at the gate that saw the last crash.
@@ -72,8 +70,6 @@ type Crash struct {
 	Alone bool
 	// New is set if the request had only just begun there.
 	New bool
-	// Flowed is set if the server had been sending its output for a while.
-	Flowed bool
 	// InTurn is set if the request was the one suspect that had just begun.
 	InTurn bool
 	// Overloaded is set if moved requests had given the server more than it has ever survived.
@@ -83,7 +79,6 @@ type Crash struct {
 // With returns the record after a crash.
 func (r SuspectRecord) With(crash Crash, now time.Time) SuspectRecord {
 	if len(r.Nodes) == 0 {
-		r.RanAlone = crash.Alone
 		r.WasNew = crash.New
 	}
 	r.Refused = r.Refused || r.isProvenBy(crash)
@@ -95,10 +90,8 @@ func (r SuspectRecord) With(crash Crash, now time.Time) SuspectRecord {
 // isProvenBy reports whether one more crash shows that the request is the cause.
 func (r SuspectRecord) isProvenBy(crash Crash) bool {
 	switch {
-	case len(r.Nodes) == 0:
+	case len(r.Nodes) < 2: // two servers may crash together, whatever they run
 		return false
-	case len(r.Nodes) == 1:
-		return r.RanAlone && r.WasNew && crash.Alone && crash.New && !crash.Flowed
 	case crash.Overloaded: // any request may be the one too many
 		return crash.InTurn && r.WasNew
 	}
@@ -111,7 +104,6 @@ func (r SuspectRecord) Encode(now time.Time) string {
 		"id":        {r.ID},
 		"node":      r.Nodes,
 		"convicted": {strconv.FormatBool(r.Refused)},
-		"alone":     {strconv.FormatBool(r.RanAlone)},
 		"new":       {strconv.FormatBool(r.WasNew)},
 		"ttl":       {r.Expires.Sub(now).String()},
 	}.Encode()
@@ -122,12 +114,11 @@ func DecodeSuspect(text string, now time.Time) SuspectRecord {
 	query, _ := url.ParseQuery(text)
 	ttl, _ := time.ParseDuration(query.Get("ttl"))
 	return SuspectRecord{
-		ID:       query.Get("id"),
-		Nodes:    query["node"],
-		Refused:  query.Get("convicted") == "true",
-		RanAlone: query.Get("alone") == "true",
-		WasNew:   query.Get("new") == "true",
-		Expires:  now.Add(min(ttl, SuspectTTL)),
+		ID:      query.Get("id"),
+		Nodes:   query["node"],
+		Refused: query.Get("convicted") == "true",
+		WasNew:  query.Get("new") == "true",
+		Expires: now.Add(min(ttl, SuspectTTL)),
 	}
 }
 

@@ -39,16 +39,14 @@ func TestRecord_IsRefusedOnceItIsSingledOut(t *testing.T) {
 		crashes []Crash
 		want    SuspectLevel
 	}{
-		"alone in one crash":                 {[]Crash{alone}, Clear},
-		"alone in two":                       {[]Crash{alone, alone}, Refused},
-		"alone only in the second":           {[]Crash{{}, alone}, Suspect},
-		"a stream that flowed in the second": {[]Crash{alone, {Alone: true, New: true, Flowed: true}}, Suspect},
-		"killed twice in the middle":         {[]Crash{{Alone: true}, {Alone: true}}, Suspect},
-		"in its turn in the third":           {[]Crash{{}, {}, inTurn}, Refused},
-		"one too many in the third":          {[]Crash{{}, {}, oneTooMany}, Suspect},
-		"the same, and new in the first":     {[]Crash{{New: true}, {}, oneTooMany}, Refused},
-		"a bystander of four":                {make([]Crash, MaxCrashes-1), Suspect},
-		"there for five":                     {make([]Crash, MaxCrashes), Refused},
+		"alone in one crash":             {[]Crash{alone}, Clear},
+		"alone in two":                   {[]Crash{alone, alone}, Suspect},
+		"alone in the third":             {[]Crash{{}, {}, alone}, Refused},
+		"in its turn in the third":       {[]Crash{{}, {}, inTurn}, Refused},
+		"one too many in the third":      {[]Crash{{}, {}, oneTooMany}, Suspect},
+		"the same, and new in the first": {[]Crash{{New: true}, {}, oneTooMany}, Refused},
+		"a bystander of four":            {make([]Crash, MaxCrashes-1), Suspect},
+		"there for five":                 {make([]Crash, MaxCrashes), Refused},
 	} {
 		now := time.Now()
 		var record SuspectRecord

@@ -106,11 +106,11 @@ func TestCrashGuard_RefusesARequestThatRanAloneAtAnyGate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newCrashingPool(t)
 		first := p.witness(t, "w1")
-		p.send(t, first, gatetest.Poison, http.StatusBadRequest, "request_crashes_server", 2)
+		p.send(t, first, gatetest.Poison, http.StatusServiceUnavailable, "", 3)
 		p.restart()
 		for _, entry := range []*gatetest.Node{first, p.witness(t, "w2"), p.nodes[0]} {
-			p.send(t, entry, gatetest.Poison, http.StatusBadRequest, "request_crashes_server", 2)
-			p.send(t, entry, `{"messages":[]}`, http.StatusOK, "", 2)
+			p.send(t, entry, gatetest.Poison, http.StatusBadRequest, "request_crashes_server", 3)
+			p.send(t, entry, `{"messages":[]}`, http.StatusOK, "", 3)
 		}
 		got := strings.Join(p.warnings(), "\n")
 		if !strings.Contains(got, `key "web" that crashed model`) || strings.Contains(got, "secret") {
@@ -125,11 +125,11 @@ func TestCrashGuard_ACrashInsideAStream(t *testing.T) {
 		p := newCrashingPool(t)
 		entry := p.witness(t, "w1")
 		_, text, err := gatetest.TryAsk(t, entry, "POST", gatetest.ChatPath, fatal, "X-Api-Key", "k1")
-		if err == nil || !strings.Contains(text, "has crashed the model server") {
+		if err == nil || !strings.Contains(text, "EngineDeadError") {
 			t.Errorf("%v after %s", err, text)
 		}
 		p.restart()
-		p.send(t, entry, fatal, http.StatusBadRequest, "request_crashes_server", 2)
+		p.send(t, entry, fatal, http.StatusBadRequest, "request_crashes_server", 3)
 	})
 }
 
@@ -155,7 +155,7 @@ func TestCrashGuard_ARequestIsAloneIfNoOtherIsLost(t *testing.T) {
 
 		_, _, _ = gatetest.TryAsk(t, entry, "POST", gatetest.ChatPath, fatal, "X-Api-Key", "k1")
 		p.restart()
-		p.send(t, entry, fatal, http.StatusBadRequest, "request_crashes_server", 2)
+		p.send(t, entry, fatal, http.StatusBadRequest, "request_crashes_server", 3)
 	})
 }
 
@@ -166,7 +166,7 @@ func TestCrashGuard_RefusesNoOtherInput(t *testing.T) {
 		for _, c := range []struct {
 			query string
 			want  int
-		}{{"?q=poison", 400}, {"?q=poison", 400}, {"?q=water", 200}} {
+		}{{"?q=poison", 503}, {"?q=poison", 400}, {"?q=water", 200}} {
 			res, text := gatetest.Ask(t, entry, "POST", gatetest.ChatPath+c.query, "{}", "X-Api-Key", "k1")
 			if res.StatusCode != c.want {
 				t.Errorf("%s: %d %s", c.query, res.StatusCode, text)
@@ -278,7 +278,9 @@ func TestCrashGuard_AServerThatRestartsAtOnce(t *testing.T) {
 			n.Server().Work() // as its health checks do
 		}
 		failed.Store(false)
-		p.send(t, entry, gatetest.Poison, http.StatusBadRequest, "request_crashes_server", 2)
+		p.send(t, entry, gatetest.Poison, http.StatusServiceUnavailable, "", 3)
+		p.restart()
+		p.send(t, entry, gatetest.Poison, http.StatusBadRequest, "request_crashes_server", 3)
 	})
 }
 

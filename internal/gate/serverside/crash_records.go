@@ -106,7 +106,6 @@ func (v *Visit) partInCrash() (crash attempts.Crash, counts bool) {
 		Node:       v.server.gate.cfg.Node,
 		Alone:      v.isAlone(),
 		New:        v.hasJustBegun(now),
-		Flowed:     v.hasFlowed(),
 		InTurn:     v.crash.endedInTurn || state.whoseTurn(now) == v,
 		Overloaded: state.load.wasOverloaded,
 	}, true

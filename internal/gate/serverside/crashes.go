@@ -176,12 +176,10 @@ func (v *Visit) isAlone() bool {
 
 // noteSuspectOutput ends the turn of a suspect whose output has flowed for a while.
 func (v *Visit) noteSuspectOutput() {
-	if v.hasFlowed() {
+	if v.outputTime() >= streamTurn {
 		v.endTurn()
 	}
 }
-
-func (v *Visit) hasFlowed() bool { return v.outputTime() >= streamTurn }
 
 func (v *Visit) outputTime() time.Duration { return v.crash.lastOutput.Sub(v.crash.firstOutput) }
 
