@@ -255,9 +255,9 @@ func gone(seen adapter.Status, s State) adapter.Status {
 func (a *attached) untouched(s State) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return s.Phase != Unclear &&
-		a.promoting == 0 &&
-		(a.promoted < s.Life && !s.adopted || s.Suspended && s.Phase == Gone)
+	startedSince := a.promoted < s.Life && !s.adopted
+	awaitsStart := s.Phase == Gone && (s.Suspended || s.Life == 0)
+	return s.Phase != Unclear && a.promoting == 0 && (startedSince || awaitsStart)
 }
 
 // Promote notes which lives the order may have reached: the server may be started again meanwhile.

@@ -191,6 +191,14 @@ func TestAttach_DemoteAfterAStart(t *testing.T) {
 	<-done
 }
 
+// The first start may have to wait for its GPU.
+func TestAttach_DemoteBeforeTheFirstStart(t *testing.T) {
+	in := &attached{child: &Child{state: State{Phase: Gone}}}
+	if err := in.Demote(within(t), adapter.Demotion{Epoch: 4}); err != nil {
+		t.Error(err)
+	}
+}
+
 // A crash is reported at once, as the certain end that it is, although the port answers on.
 func TestAttach_Crash(t *testing.T) {
 	t.Parallel()
