@@ -193,6 +193,7 @@ func TestInit_VariablesArriveUnchanged(t *testing.T) {
 func TestInit_OwnServersAreAccepted(t *testing.T) {
 	stubPrograms(t)
 	const file = `hosts: [a, b]
+backup_to: none
 models:
   web: {command: "server {port}", stateless: /predict, canary: {path: /predict, body: '{"x": 1}'}}
   raw: {preset: tcp, command: "server {port} {port2}", paths: /run}

@@ -30,6 +30,7 @@ models:
     preset: stateful
     command: /opt/notes
     paths: [POST:/notes/*]
+backup_to: none
 `
 	serverProcesses = "pgrep -f '^/opt/(fakeengine|notes)'"
 	gateProcess     = "systemctl show -p MainPID hanode-gate"

@@ -147,6 +147,7 @@ func forEachRecipe(t *testing.T, deb string, test func(s *site, name string, r r
 			s := newSite(t, deb, hosts, binds...)
 			for _, host := range hosts {
 				s.on(host, "systemctl set-environment LLAMA_ARG_THREADS=1")
+				s.on(host, "mkdir -p /mnt/backups/notes")
 			}
 			s.on(operatorHost, "ln -s /srv/notes /srv/speech.wav .")
 			test(s, name, r)

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 
@@ -30,7 +31,7 @@ type copyFixture struct {
 func recordCopyFixture(t *testing.T, path string) {
 	t.Helper()
 	s := newSite(t)
-	fixture := copyFixture{FleetFile: chatFile("v1 --certs {certs}", "") + teamKeys}
+	fixture := copyFixture{FleetFile: chatFile("v1 --certs {certs}", "") + teamKeys + "backup_to: none\n"}
 	ann := s.newOperator("ann")
 	ann.mustApply(fixture.FleetFile)
 	ann.beginLockout(fixture.FleetFile, false)
@@ -72,6 +73,10 @@ func TestCopy_OfVersion1Opens(t *testing.T) {
 		if c.record.ID != stored.ID || c.record.By != "ann" || !maps.Equal(c.record.Digests, stored.Digests) {
 			t.Errorf("fetched %+v, want %+v", c.record, stored)
 		}
+
+		// The recorded file needs the changelog's step for a model that stores sessions.
+		upgraded := strings.TrimSuffix(fixture.FleetFile, "backup_to: none\n") + "backup_to: none\n"
+		must(t, os.WriteFile(filepath.Join(home, provision.FleetFile), []byte(upgraded), 0o600))
 
 		// The lockout holds: the hosts are to trust what they did.
 		plan, err := provision.NewPlan(provision.Request{Dir: home})

@@ -319,7 +319,7 @@ func TestLockout_EndsAllThatADirectoryHas(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
-		file := chatFile("v1 --certs {certs}", "") + "app_gates: [10.0.0.4]\n"
+		file := chatFile("v1 --certs {certs}", "") + "backup_to: none\napp_gates: [10.0.0.4]\n"
 		ann := s.newOperator("ann")
 		ann.mustApply(file)
 		started := s.serverStarts()
@@ -523,7 +523,8 @@ func TestRenewal_ReplacesEveryKindOfCertificate(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
-		file := chatFile("v1 --certs {certs}", "") + "app_gates: [10.0.0.4, 10.0.0.9]\ncertificate_lifetime: 4m\n"
+		file := chatFile("v1 --certs {certs}", "") +
+			"backup_to: none\napp_gates: [10.0.0.4, 10.0.0.9]\ncertificate_lifetime: 4m\n"
 		ann := s.newOperator("ann")
 		ann.expectRefusal(file, "10.0.0.9 did not get the gate's bundle")
 		started := s.serverStarts()

@@ -14,7 +14,7 @@ import (
 func generated(t *testing.T, model string) string {
 	t.Helper()
 	dir := memdir.New(t)
-	p := apply(t, dir, "hosts: a\nmodels: {m: {"+model+"}}")
+	p := apply(t, dir, "hosts: a\nmodels: {m: {"+model+"}}\nbackup_to: none")
 	server := "a/" + p.layout.hosts[0].servers[0].Name
 	return fmt.Sprint(get(dir, server+"/hanode.yaml"), get(dir, server+"/node.env"), p.Warnings)
 }

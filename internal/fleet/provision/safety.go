@@ -6,6 +6,8 @@ import (
 	"cmp"
 	"slices"
 	"strings"
+
+	"github.com/hastate/hastate/internal/engine/adapter"
 )
 
 // checkSafety refuses a fleet that would work, but could give a wrong result, lose data or leak it.
@@ -62,20 +64,36 @@ func (s *server) checkAbortCounters() error {
 // noBackups is the value of backup_to that does without backups.
 const noBackups = "none"
 
-// checkStoredData refuses a model that stores responses, unless the file decides about backups.
+// checkStoredData refuses a model that stores data, unless the file decides about backups.
 func (l *layout) checkStoredData() error {
 	// The parser has turned noBackups into "".
 	if at := l.root.key("backup_to"); l.BackupTo != "" || at.present() && at.node.Value != "" {
 		return nil
 	}
 	for _, group := range l.groups {
-		if l.storesResponses(group) {
-			return l.root.key("models").key(group).errorf("it stores responses, which only backups keep "+
+		if data := l.storedData(group); data != "" {
+			return l.root.key("models").key(group).errorf("it stores %s, which only backups keep "+
 				`if the cluster is lost: add "backup_to: s3://BUCKET/PREFIX", a shared directory, `+
-				`or "backup_to: %s" at the top of the file`, noBackups)
+				`or "backup_to: %s" at the top of the file`, data, noBackups)
 		}
 	}
 	return nil
+}
+
+// storedData says what a model keeps in the cluster, or is empty. A server's certificate is for its
+// sessions.
+func (l *layout) storedData(group string) string {
+	if l.storesResponses(group) {
+		return "responses"
+	}
+	for _, host := range l.hosts {
+		for _, s := range host.servers {
+			if s.Group == group && (s.Kind() == adapter.KindGRPC || s.wantsCertificate) {
+				return "sessions"
+			}
+		}
+	}
+	return ""
 }
 
 // storesResponses reports whether a model's own key or a setting turns its store on at some host.

@@ -88,11 +88,14 @@ func TestAbortCounters_AreRequired(t *testing.T) {
 	}
 }
 
-func TestStoredResponses_NeedAChoiceOfBackups(t *testing.T) {
+func TestStoredData_NeedsAChoiceOfBackups(t *testing.T) {
 	const vllm = "preset: vllm, command: vllm serve /m"
 	for _, file := range []string{
 		fleetWith(vllm + ", store_responses: true"),
 		fleetWith(vllm) + "\ngate: {store_responses: yes}",
+		fleetWith("preset: stateful, command: app"),
+		fleetWith(`preset: grpc, command: "app {port}"`),
+		fleetWith(`paths: /a, command: "app {port} {certs}"`),
 	} {
 		expect(t, refusal(t, memdir.New(t), file), "models.m", `"backup_to: none"`)
 		for value, want := range map[string]string{"none": "!backup:", "/mnt/backups": "recipients: [age1"} {

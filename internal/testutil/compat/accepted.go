@@ -142,6 +142,9 @@ func replay(t *testing.T, line string, run runFunc, mayNeedSteps bool) {
 		} else {
 			code, _, stderr = run(words[1:]...)
 		}
+		if code != 0 && strings.Contains(stderr, "it stores sessions") { // a breaking change of this release
+			code, stderr = runWithUpgradeSteps(t, run, words[1:])
+		}
 		if code != 0 {
 			t.Fatalf("the last release accepted this: %s\nexit code %d: %s", line, code, stderr)
 		}

@@ -4,6 +4,7 @@ package compat
 
 import (
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -29,6 +30,10 @@ func testAcrossHosts(t *testing.T, release string) {
 	must(t, err)
 	before := essentials(t, dir)
 	variables := readFile(t, dir, head, "node.env")
+
+	// The changelog's step for a model that stores sessions.
+	file := readFile(t, dir, provision.FleetFile) + "backup_to: none\n"
+	must(t, os.WriteFile(filepath.Join(dir, provision.FleetFile), []byte(file), 0o600))
 
 	plan := rewrite(t, dir)
 	if warnings := strings.Join(plan.Warnings, "\n"); strings.Contains(warnings, "by hand") {
