@@ -7,6 +7,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"maps"
+	"os"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -52,7 +56,9 @@ func (s *sessionNoun) importCmd() *cobra.Command {
 goes to the group that the file names, unless --group is given. It keeps all its fields
 except the epoch and the revisions, and its time to live starts again.
 
-A session that exists is left as it is, so an interrupted import can be repeated.
+A session that exists is left as it is, so an interrupted import can be repeated. With
+--overwrite, the whole list is checked before the first write, and one without values
+cannot empty a session. A list from a pipe then needs space for a copy in $TMPDIR.
 --timeout applies to each page of sessions.`,
 		Example: "  hactl session import sessions.json\n" +
 			"  hactl --context old session list --values -o json | hactl --context new session import -",
@@ -60,10 +66,6 @@ A session that exists is left as it is, so an interrupted import can be repeated
 			i := &importer{sessionNoun: s, cmd: cmd, overwrite: overwrite}
 			if err := i.run(args[0]); err != nil {
 				return fmt.Errorf("import %s (%d imported so far): %w", args[0], i.result.Imported, err)
-			}
-			if i.result.Imported > 0 && !i.hasValues {
-				s.notef("warning: every value is empty: if the list was made without --values, " +
-					"make it again, and import it with --overwrite")
 			}
 			return s.printValue(i.result, func(t table) {
 				if i.result.Skipped == 0 {
@@ -85,16 +87,98 @@ func (i *importer) run(path string) error {
 		return err
 	}
 	defer func() { _ = file.Close() }() // only read from
-	if err := readSessionList(file, i.add); err != nil {
+	if !i.overwrite {
+		return i.write(file)
+	}
+
+	list, isFile := file.(*os.File)
+	if !isFile || !isRegular(list) {
+		list, err = spool(file)
+		if err != nil {
+			return fmt.Errorf("copy the list to a temporary file: %w", err)
+		}
+		defer func() { _ = list.Close() }()
+	}
+	if err := i.check(list); err != nil {
+		return err
+	}
+	if _, err := list.Seek(0, io.SeekStart); err != nil {
+		return err
+	}
+	return i.write(list)
+}
+
+// check reads a whole list, and refuses one that is broken or would empty a session. Not every list
+// says that it was made without --values, so a group without any value is taken for such a list.
+func (i *importer) check(list io.Reader) error {
+	// Both are by the group in the list. emptied has the IDs of a group without values.
+	hasValues := map[string]bool{}
+	emptied := map[string]map[string]bool{}
+	err := readSessionList(list, func(session *pb.Session) error {
+		listed := session.GetGroup()
+		switch {
+		case hasValues[listed]:
+		case len(session.GetValue()) > 0:
+			hasValues[listed] = true
+			delete(emptied, listed)
+		case emptied[listed] == nil:
+			emptied[listed] = map[string]bool{session.GetId(): true}
+		default:
+			emptied[listed][session.GetId()] = true
+		}
+		return i.setGroup(session)
+	})
+	if err != nil {
+		return err
+	}
+	for _, listed := range slices.Sorted(maps.Keys(emptied)) {
+		if err := i.refuseEmptying(cmp.Or(i.group, listed), emptied[listed]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// refuseEmptying returns an error if one of these sessions of a group has a value.
+func (i *importer) refuseEmptying(group string, ids map[string]bool) error {
+	ask := func(ctx context.Context, service pb.SessionServiceClient, token string) (*pb.ListResponse, error) {
+		return service.List(ctx, &pb.ListRequest{Group: group, PageSize: listPageSize, PageToken: token})
+	}
+	for page, err := range pagesOf(i.app, i.cmd, ask) {
+		if err != nil {
+			return fmt.Errorf("list sessions of group %q: %w", group, err)
+		}
+		for _, session := range page.GetSessions() {
+			if ids[session.GetId()] && len(session.GetValue()) > 0 {
+				return adviceError{
+					fmt.Errorf("the list has no values, and would empty session %s/%s", group, session.GetId()),
+					"make it again with --values; to empty these sessions, delete them first",
+				}
+			}
+		}
+	}
+	return nil
+}
+
+func (i *importer) write(list io.Reader) error {
+	if err := readSessionList(list, i.add); err != nil {
 		return err
 	}
 	return i.writePage()
 }
 
-func (i *importer) add(session *pb.Session) error {
+// setGroup gives a session the group that it goes to.
+func (i *importer) setGroup(session *pb.Session) error {
 	session.Group = cmp.Or(i.group, session.GetGroup())
 	if session.GetGroup() == "" {
 		return usagef("session %q has no group: give --group", session.GetId())
+	}
+	return nil
+}
+
+func (i *importer) add(session *pb.Session) error {
+	if err := i.setGroup(session); err != nil {
+		return err
 	}
 	session.Epoch = 0 // a write would be fenced with it
 	i.hasValues = i.hasValues || len(session.GetValue()) > 0
@@ -111,6 +195,10 @@ func (i *importer) writePage() error {
 	page := i.page
 	i.page = nil
 	i.pageBytes = 0
+	if isFirst := i.result == (importResult{}); isFirst && len(page) > 0 && !i.hasValues {
+		i.notef("warning: the first %d values are all empty: if the list was made without --values, "+
+			"make it again, and import it with --overwrite", len(page))
+	}
 	return i.with(i.cmd, client.DefaultTimeout, func(ctx context.Context, c *client.Client) (failed error) {
 		fail := func(session *pb.Session, err error) {
 			failed = cmp.Or(failed, fmt.Errorf("session %s/%s: %w", session.GetGroup(), session.GetId(), err))

@@ -33,6 +33,8 @@ type listReader struct {
 	visit func(*pb.Session) error
 	// sessions is how many were read.
 	sessions int
+	// refused is set if visit has returned an error, which is then not about the text.
+	refused bool
 }
 
 // readSessionList calls visit with each session of a list in JSON or YAML.
@@ -53,7 +55,9 @@ func (l *listReader) session(raw []byte) error {
 	if err := protojson.Unmarshal(raw, session); err != nil {
 		return fmt.Errorf("session number %d: %w", l.sessions, err)
 	}
-	return l.visit(session)
+	err := l.visit(session)
+	l.refused = err != nil
+	return err
 }
 
 // checkListField checks a field beside the sessions.
@@ -92,11 +96,24 @@ func (l *listReader) readJSON(r io.Reader) error {
 		case ended:
 			return errCutOff
 		case errors.As(err, &syntax):
-			return fmt.Errorf("invalid JSON after %d sessions: %w", l.sessions, err)
+			return fmt.Errorf("invalid JSON after %d sessions: %s%w", l.sessions, jsonCause(decoder), err)
 		case err != nil:
 			return err
 		}
 	}
+}
+
+// jsonCause names what an editor or a chat has left in the text that a decoder has
+// refused, or is empty.
+func jsonCause(decoder *json.Decoder) string {
+	rest, _ := io.ReadAll(decoder.Buffered()) // it is in memory
+	switch {
+	case bytes.HasPrefix(bytes.TrimSpace(rest), []byte("```")):
+		return "remove the Markdown code fence: "
+	case bytes.ContainsRune(rest, '\u00a0'):
+		return "replace each non-breaking space (U+00A0) with a space: "
+	}
+	return ""
 }
 
 // readJSONFields reads a list after its opening brace.
@@ -155,15 +172,11 @@ func (l *listReader) readYAML(r io.Reader) error {
 	firstLine := 1
 	complete := false
 	parsePart := func() error {
-		var doc yaml.Node
-		if err := yaml.Unmarshal(part, &doc); err != nil {
-			return fmt.Errorf("in the part that begins on line %d: %w", firstLine, err)
-		}
-		if len(doc.Content) == 0 {
-			return nil
-		}
-		isLast, err := l.yamlPart(doc.Content[0])
+		isLast, err := l.yamlText(part, firstLine)
 		complete = complete || isLast
+		if err != nil && !l.refused {
+			return input.ExplainSyntax(part, firstLine, err)
+		}
 		return err
 	}
 
@@ -200,6 +213,18 @@ func (l *listReader) readYAML(r io.Reader) error {
 		return errNoList
 	}
 	return errCutOff
+}
+
+// yamlText is yamlPart for a text that begins on firstLine.
+func (l *listReader) yamlText(text []byte, firstLine int) (isLast bool, err error) {
+	var doc yaml.Node
+	if err := yaml.Unmarshal(text, &doc); err != nil {
+		return false, fmt.Errorf("in the part that begins on line %d: %w", firstLine, err)
+	}
+	if len(doc.Content) == 0 {
+		return false, nil
+	}
+	return l.yamlPart(doc.Content[0])
 }
 
 // yamlPart takes sessions, or a field of the list. isLast reports whether that is next_page_token.

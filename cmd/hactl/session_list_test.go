@@ -130,3 +130,22 @@ func TestReadSessionList_RefusesOtherFiles(t *testing.T) {
 		}
 	}
 }
+
+func TestReadSessionList_NamesWhatAnEditorHasLeft(t *testing.T) {
+	for _, format := range []string{formatJSON, formatYAML} {
+		text := writeList(t, format, false, []*pb.Session{{Group: "g", Id: "a"}})
+		changed := map[string]string{
+			"```" + format + "\n" + text + "```\n":         "Markdown code fence",
+			text + "```\n":                                 "Markdown code fence",
+			strings.ReplaceAll(text, "  ", "\u00a0\u00a0"): "non-breaking space",
+		}
+		if format == formatYAML {
+			changed[strings.ReplaceAll(text, "\n  ", "\n\t")] = "indented with a tab"
+		}
+		for saved, want := range changed {
+			if _, err := readList(saved); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("%q: got %v, want %q", saved, err, want)
+			}
+		}
+	}
+}

@@ -40,7 +40,8 @@ func TestReadSelectorFile(t *testing.T) {
 	}
 	for _, line := range []string{
 		"42", "user=", "user = 2", "user=2, tenant=a", `user="2"`, "user=2 # Ann", "user=2,", "user=2;", "user=2\ruser=3",
-		"user=2,user=3", "user=Jos\xe9",
+		"user=2,user=3", "user=Jos\xe9", "user=2 user=3", "user=2 tenant=a",
+		"user=2&tenant=a", "\ufeffuser=2",
 	} {
 		if got, err := read("user=1\n" + line); exitCode(err) != exitUsage || !strings.Contains(err.Error(), "line 2") {
 			t.Errorf("%q: got %q, %v", line, got, err)

@@ -58,9 +58,12 @@ func (a *app) readSelectors(flags selectorFlags) (all []*pb.PurgeSelector, err e
 	return all, nil
 }
 
-// doubtfulSelector matches a line with spaces around a key or a value, quotes, a further column or a
-// comment. Taken literally it would match nothing, which looks like a successful erasure.
-var doubtfulSelector = regexp.MustCompile(`\s[=,#]|[=,]\s|["\t\r;]|^'|='|,$|^[^=]*=$`)
+// doubtfulSelector matches a line with spaces around a key or a value, quotes, a further column, a
+// comment, a second label without a comma, or an invisible character. Taken literally it would match
+// nothing, which looks like a successful erasure.
+var doubtfulSelector = regexp.MustCompile(
+	`\s[=,#]|[=,]\s|["\t\r;]|^'|='|,$|^[^=]*=$|=[^,]*[\s&|][^,]*=[^=,]|[\x{a0}\x{200b}\x{feff}]`,
+)
 
 func (a *app) readSelectorFile(path string) (all []*pb.PurgeSelector, err error) {
 	file, err := a.openInput(path)

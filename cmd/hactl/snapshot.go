@@ -208,10 +208,10 @@ func isRegular(f *os.File) bool {
 	return err == nil && info.Mode().IsRegular()
 }
 
-// spool copies a stream to an unlinked temporary file, because an archive is read twice: it is
-// verified before any of it is sent.
+// spool copies a stream to an unlinked temporary file, so that it can be verified before any of it
+// is used.
 func spool(source io.Reader) (*os.File, error) {
-	f, err := os.CreateTemp("", "hactl-restore-")
+	f, err := os.CreateTemp("", "hactl-")
 	if err != nil {
 		return nil, err
 	}

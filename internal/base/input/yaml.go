@@ -43,7 +43,7 @@ func DecodeYAML(data []byte, out any) error {
 		return nil
 	}
 	if err != nil {
-		return syntaxError(data, err)
+		return ExplainSyntax(data, 1, err)
 	}
 	// This pass finds duplicate keys, alias cycles and alias bombs, so the walk need not.
 	err = doc.Decode(new(any))
@@ -87,10 +87,12 @@ var syntaxCauses = []struct {
 	{regexp.MustCompile("(?m)^```"), "is a Markdown code fence: remove it"},
 }
 
-func syntaxError(data []byte, err error) error {
+// ExplainSyntax adds a likely cause to a parser's error about data, which begins on firstLine of its
+// file.
+func ExplainSyntax(data []byte, firstLine int, err error) error {
 	for _, cause := range syntaxCauses {
 		if at := cause.pattern.FindIndex(data); at != nil {
-			return fmt.Errorf("line %d %s (%w)", 1+bytes.Count(data[:at[0]], []byte("\n")), cause.text, err)
+			return fmt.Errorf("line %d %s (%w)", firstLine+bytes.Count(data[:at[0]], []byte("\n")), cause.text, err)
 		}
 	}
 	return err
