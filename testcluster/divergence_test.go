@@ -370,3 +370,27 @@ func TestDivergence_APurgeReachesTheKeptData(t *testing.T) {
 		}
 	})
 }
+
+func TestDivergence_ARepairKeepsTheDataOfAnEarlierOne(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := New(t, Options{NoInstances: true})
+		lone, _, _ := splitHistory(t, c, 0)
+		kept := filepath.Join(lone.Config().DataDir, "diverged-data")
+		if err := os.Mkdir(kept, 0o700); err != nil {
+			t.Fatal(err)
+		}
+		lone.Start()
+		wantDiverged(t, c, lone, "(leader ")
+
+		_, err := pb.NewRepairServiceClient(dial(t, c.WaitLeader(c.Others(lone)...))).RepairMember(within(t),
+			&pb.RepairMemberRequest{NodeId: lone.ID})
+		if !strings.Contains(fmt.Sprint(err), "earlier repair") {
+			t.Errorf("the second repair: %v", err)
+		}
+		if err := os.Remove(kept); err != nil {
+			t.Fatal(err)
+		}
+		repair(t, c, lone, false)
+	})
+}

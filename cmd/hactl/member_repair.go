@@ -32,7 +32,7 @@ it is back. The node reloads and fetches the leader's state. Its gate and model
 server keep running. The cluster needs a leader.
 
 The old data stays in diverged-data in the node's data directory, until you delete
-it, a purge erases it, or the node is repaired again.`,
+it or a purge erases it. While it is there, another repair needs --discard.`,
 		Args:              exactly(1),
 		ValidArgsFunction: a.completeNodes,
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -71,6 +71,11 @@ func (a *app) recoverQuorum(cmd *cobra.Command, yes, dryRun bool) error {
 	if dryRun {
 		return nil
 	}
+	if !a.forPeople() { // otherwise, the plan has shown them
+		for _, warning := range plan.GetWarnings() {
+			a.notef("warning: %s", warning)
+		}
+	}
 	var lost []string
 	for _, m := range plan.GetLost() {
 		lost = append(lost, m.GetNodeId())

@@ -15,6 +15,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/rollout"
+	"github.com/hastate/hastate/internal/security/auth"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -26,6 +27,10 @@ const instancePatience = 2 * time.Second
 func (x *groupServer) DeleteGroup(ctx context.Context, req *pb.DeleteGroupRequest) (*pb.DeleteGroupResponse, error) {
 	if req.GetGroup() == "" {
 		return nil, invalid("group is missing: name the group to delete, even the default group")
+	}
+	if req.GetGroup() == auth.FleetGroup {
+		return nil, invalid("group " + auth.FleetGroup + " records the removed keys and the purges, " +
+			"which would be undone without it: delete single sessions of it instead")
 	}
 	if err := checkRequestID(req.GetRequest()); err != nil {
 		return nil, err

@@ -88,6 +88,7 @@ func TestDeleteGroup_Refused(t *testing.T) {
 		"hactl member remove n2":            func(r *rig) { instanceAt(r, "n2") },
 		"even the default group":            nil,
 		"group \"nope\" does not exist: it": nil,
+		"records the removed keys":          nil,
 		"client and seq must not be 0":      nil,
 	} {
 		r := deletable(t)
@@ -97,6 +98,8 @@ func TestDeleteGroup_Refused(t *testing.T) {
 			r.lock(func() { change(r) })
 		case strings.Contains(why, "nope"):
 			req.Group, is = "nope", hastate.ErrNotFound
+		case strings.Contains(why, "removed keys"):
+			req.Group, is = "hastate-fleet", hastate.ErrInvalid
 		case strings.Contains(why, "seq"):
 			req.Request, is = &pb.RequestId{Seq: 2}, hastate.ErrInvalid
 		default:

@@ -240,7 +240,9 @@ func (s *stage) watchSplit(ctx context.Context, lone *rig.Host, sessions ...stri
 // repair does what "hactl member repair" does, and waits until the node has reloaded.
 func (s *stage) repair(ctx context.Context, h *rig.Host) error {
 	ask := func(ctx context.Context, cc grpc.ClientConnInterface) error {
-		_, err := pb.NewRepairServiceClient(cc).RepairMember(ctx, &pb.RepairMemberRequest{NodeId: h.NodeID()})
+		// Without Discard, a second repair of the same node in a run would be refused.
+		request := &pb.RepairMemberRequest{NodeId: h.NodeID(), Discard: true}
+		_, err := pb.NewRepairServiceClient(cc).RepairMember(ctx, request)
 		return err
 	}
 	if err := s.order(ctx, memberTimeout, ask); err != nil {

@@ -5,6 +5,7 @@ package divergence
 import (
 	"context"
 	"fmt"
+	"os"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -82,6 +83,10 @@ func (m *Member) ResetState(_ context.Context, req *peerpb.ResetStateRequest) (*
 	reset := &datadir.Reset{Discard: req.GetDiscard()}
 	resp := &peerpb.ResetStateResponse{}
 	if !reset.Discard {
+		if _, err := os.Stat(dir.AsidePath()); err == nil {
+			return nil, fmt.Errorf("%w: %s has the data from an earlier repair, which this one would replace: "+
+				"move or delete it first; --discard deletes both", hastate.ErrPrecondition, dir.AsidePath())
+		}
 		if err := dir.RoomForAnotherState(); err != nil {
 			return nil, fmt.Errorf("%w; --discard deletes the old data instead of keeping it", err)
 		}
