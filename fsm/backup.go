@@ -14,10 +14,10 @@ import (
 )
 
 // rebase turns the state of a backup into a state of the live cluster. Sessions, groups and models
-// come from the backup. Members, instances, the cluster ID and the leases stay as they are, and in a
-// fleet, so does the version that each group requires. Rollouts are dropped, and the instances then
-// load what their groups require. A backup knows nothing of the current leases, so none of them may
-// look vacant or expired afterward.
+// come from the backup, without what was purged since. The fleet's records, members, instances, the
+// cluster ID and the leases stay as they are, and in a fleet, so does the version that each group
+// requires. Rollouts are dropped, and the instances then load what their groups require. A backup
+// knows nothing of the current leases, so none of them may look vacant or expired afterward.
 type rebase struct {
 	tx   *bolt.Tx
 	live *view
@@ -30,9 +30,18 @@ type rebase struct {
 	wall int64
 	// keepVersions makes each group require the version that it does in the live cluster.
 	keepVersions bool
+	// index finds the backup's sessions.
+	index *index
+	// removals are not undone.
+	removals Removals
+	// liveFleet has the live cluster's sessions of auth.FleetGroup.
+	liveFleet []*pb.Session
 }
 
 func (r *rebase) run() error {
+	if err := r.repeatRemovals(); err != nil {
+		return err
+	}
 	// Numbers of writers are revisions: those of the backup may be in use by
 	// other writers now, whose requests must not be taken for repetitions.
 	if err := r.empty(bucketClients); err != nil {

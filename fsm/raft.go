@@ -123,6 +123,9 @@ func (m *Machine) publish() {
 	wake := s.Renewed
 	for i := range s.Events {
 		wake = wake || wakes(&s.Events[i])
+		if isRemoval(s.Events[i].Session.GetSession()) {
+			m.settingsChanged.wake()
+		}
 		if group := changedGroup(&s.Events[i]); group != "" {
 			m.changedIn.wake(group)
 		}

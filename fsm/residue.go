@@ -7,15 +7,13 @@ import (
 	"sync"
 
 	"github.com/hastate/hastate/internal/state"
+	"github.com/hastate/hastate/internal/storage/purge"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // residueBits is the size of the label filter, 1 MiB. With a million different labels, it takes one
 // absent label in nine for present.
 const residueBits = 1 << 23
-
-// Label is one label of a session.
-type Label struct{ Key, Value string }
 
 // Residue tells whether the cluster's files may still have bytes of deleted sessions with certain
 // labels. It errs only toward yes. It is in memory, and is no part of the replicated state.
@@ -77,7 +75,7 @@ func (r *Residue) Complete() {
 
 // MayHave reports whether a session with all these labels may have been deleted after the erasure
 // at a log index.
-func (r *Residue) MayHave(labels []Label, erasure uint64) bool {
+func (r *Residue) MayHave(labels []purge.Label, erasure uint64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if erasure >= r.lastDeletion {
@@ -101,12 +99,12 @@ func (r *Residue) addLabels(session *pb.Session) {
 		if r.labels == nil {
 			r.labels = make([]byte, residueBits/8)
 		}
-		at, bit := r.place(Label{key, value})
+		at, bit := r.place(purge.Label{Key: key, Value: value})
 		r.labels[at] |= bit
 	}
 }
 
-func (r *Residue) place(label Label) (at uint64, bit byte) {
+func (r *Residue) place(label purge.Label) (at uint64, bit byte) {
 	n := maphash.Comparable(r.seed, label) % residueBits
 	return n / 8, 1 << (n % 8)
 }

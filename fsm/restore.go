@@ -3,6 +3,7 @@
 package fsm
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -109,7 +110,7 @@ func (m *Machine) receive(r io.Reader, h *pb.ArchiveHeader, temp string, maxLeve
 		return nil, contents{}, err
 	}
 	if h.GetBackup() {
-		if err := m.rebaseFile(temp, h, found.meta, found.settings); err != nil {
+		if err := m.rebaseFile(temp, h, found); err != nil {
 			return nil, contents{}, err
 		}
 		if found, err = inspectFile(temp, math.MaxInt64); err != nil {
@@ -210,17 +211,22 @@ func (m *Machine) replace(db *bolt.DB, found contents, h *pb.ArchiveHeader, temp
 }
 
 // rebaseFile makes a backup's state one of this cluster, now.
-func (m *Machine) rebaseFile(
-	path string,
-	h *pb.ArchiveHeader,
-	archived meta,
-	archivedSettings *pb.ClusterSettings,
-) (err error) {
+func (m *Machine) rebaseFile(path string, h *pb.ArchiveHeader, found contents) (err error) {
+	archived := found.meta
+	archivedSettings := found.settings
 	if applied, _ := m.Applied(); h.GetIndex() <= applied {
 		return fmt.Errorf("%w: a backup must be restored after log entry %d, its header says %d",
 			hastate.ErrInvalid, applied, h.GetIndex())
 	}
 	inFleet, err := m.inFleet()
+	if err != nil {
+		return err
+	}
+	removals, err := m.Removals(h.GetCreatedUnixMs())
+	if err != nil {
+		return err
+	}
+	liveFleet, err := m.fleetRecords("")
 	if err != nil {
 		return err
 	}
@@ -263,7 +269,55 @@ func (m *Machine) rebaseFile(
 		settings = state.WithAncestors(settings, append(archivedSettings.GetAncestors(), parent)...)
 	}
 	return db.Update(func(tx *bolt.Tx) error {
-		r := rebase{tx: tx, live: v, meta: live, settings: settings, wall: h.GetCreatedUnixMs(), keepVersions: inFleet}
+		r := rebase{
+			tx:           tx,
+			live:         v,
+			meta:         live,
+			settings:     settings,
+			wall:         h.GetCreatedUnixMs(),
+			keepVersions: inFleet,
+			index:        found.index,
+			removals:     removals,
+			liveFleet:    liveFleet,
+		}
 		return r.run()
 	})
 }
+
+// WriteAmended writes the state of a backup to a file, with the removals of later backups repeated.
+// r gives the state, and h is the header of its archive, which stays right except for the size.
+func WriteAmended(path string, r io.Reader, h *pb.ArchiveHeader, removals Removals) error {
+	if err := writeAside(r, h, path); err != nil {
+		return err
+	}
+	found, err := examineFile(path, math.MaxInt64)
+	if err != nil {
+		return err
+	}
+	db, err := openFile(path, nil)
+	if err != nil {
+		return err
+	}
+	err = db.Update(func(tx *bolt.Tx) error {
+		amended := rebase{
+			tx:       tx,
+			meta:     found.meta,
+			settings: cmp.Or(found.settings, &pb.ClusterSettings{FeatureLevel: feature.Level2}),
+			wall:     h.GetCreatedUnixMs(),
+			index:    found.index,
+			removals: removals,
+		}
+		amended.meta.version = versionFor(amended.settings)
+		if err := amended.repeatRemovals(); err != nil {
+			return err
+		}
+		if err := amended.putSettings(); err != nil {
+			return err
+		}
+		return amended.finish()
+	})
+	return errors.Join(err, db.Close())
+}
+
+// Flush returns when the state file has everything that was applied.
+func (m *Machine) Flush() error { return m.flush() }

@@ -28,8 +28,10 @@ type Seed struct {
 	Index uint64
 	// Ancestors are added to those of the backup.
 	Ancestors []*pb.Ancestor
-	// Audit, if set, is given the backup's settings and returns entries to add to its audit trail.
-	Audit func(restored *pb.ClusterSettings) []*pb.AuditEntry
+	// Audit is added to the backup's audit trail.
+	Audit []*pb.AuditEntry
+	// Removals are those of later backups.
+	Removals Removals
 }
 
 // WriteSeed writes the first state of a new cluster to a file, and returns its revision and
@@ -63,10 +65,6 @@ func WriteSeed(
 		settings.FeatureLevel = s.First.GetFeatureLevel()
 	}
 	settings = state.WithAncestors(settings, s.Ancestors...)
-	var audit []*pb.AuditEntry
-	if s.Audit != nil {
-		audit = s.Audit(settings)
-	}
 	m := found.meta
 	m.revision += s.Index - min(m.applied, s.Index) + 1 // as in rebaseFile
 	m.clusterID = s.First.GetClusterId()
@@ -79,13 +77,15 @@ func WriteSeed(
 	if err != nil {
 		return 0, nil, err
 	}
+	first := rebase{meta: m, settings: settings, wall: h.GetCreatedUnixMs(), index: found.index, removals: s.Removals}
 	err = db.Update(func(tx *bolt.Tx) error {
-		return (&rebase{tx: tx, meta: m, settings: settings, wall: h.GetCreatedUnixMs()}).seed(audit)
+		first.tx = tx
+		return first.seed(s.Audit)
 	})
 	if err = errors.Join(err, db.Close()); err == nil {
 		_, err = inspectFile(path, math.MaxInt64) // Raft could not undo a snapshot that fails later
 	}
-	return m.revision, settings, err
+	return m.revision, first.settings, err
 }
 
 // seed is run for a cluster that has no state of its own.
@@ -98,10 +98,10 @@ func (r *rebase) seed(audit []*pb.AuditEntry) error {
 			return err
 		}
 	}
-	if _, err := r.tx.CreateBucketIfNotExists(bucketNames[state.TableCluster]); err != nil {
+	if err := r.repeatRemovals(); err != nil {
 		return err
 	}
-	if err := r.put(state.TableCluster, state.SettingsKey, state.SettingsRecord(r.settings)); err != nil {
+	if err := r.putSettings(); err != nil {
 		return err
 	}
 	if err := r.appendAudit(audit); err != nil {
@@ -119,6 +119,13 @@ func (r *rebase) seed(audit []*pb.AuditEntry) error {
 		}
 	}
 	return r.finish()
+}
+
+func (r *rebase) putSettings() error {
+	if _, err := r.tx.CreateBucketIfNotExists(bucketNames[state.TableCluster]); err != nil {
+		return err
+	}
+	return r.put(state.TableCluster, state.SettingsKey, state.SettingsRecord(r.settings))
 }
 
 func (r *rebase) appendAudit(entries []*pb.AuditEntry) (err error) {

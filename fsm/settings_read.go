@@ -21,8 +21,8 @@ func (m *Machine) publishSettings() {
 }
 
 // SettingsChanged returns a channel that is closed at the next change of FeatureLevel,
-// AuthEnforced, RevokedCertificates or EraseBefore. Get the channel before reading them. None of
-// these takes a lock.
+// AuthEnforced, RevokedCertificates, EraseBefore or LastRemoval. Get the channel before reading them.
+// Only the last takes a lock.
 func (m *Machine) SettingsChanged() <-chan struct{} { return m.settingsChanged.wait() }
 
 // FeatureLevel returns the cluster's feature level. It never decreases.

@@ -149,7 +149,6 @@ func (n *Node) openServices() error {
 		LeaderlessAfter: staleLeases * n.cfg.Profile.Lease,
 		NotLeader:       n.notLeader,
 		CheckVoters:     n.diskGuard.CheckRestore,
-		Propose:         n.proposer.Propose,
 		Clock:           n.cfg.Clock,
 		Logger:          n.log,
 	}

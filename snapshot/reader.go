@@ -109,6 +109,9 @@ func (a *Reader) checksum(what string) error {
 // Header is the header of the archive, the caller's to keep.
 func (a *Reader) Header() *pb.ArchiveHeader { return proto.CloneOf(a.header) }
 
+// Size is that of the whole archive.
+func (a *Reader) Size() int64 { return a.size }
+
 // Read reads the state.
 func (a *Reader) Read(p []byte) (int, error) {
 	if a.err != nil {

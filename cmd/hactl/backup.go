@@ -150,6 +150,11 @@ func (b *backupNoun) withStore(cmd *cobra.Command, timeout time.Duration, use st
 		defer cancel()
 		return use(ctx, store, "")
 	}
+	return b.withMembersStore(cmd, timeout, use)
+}
+
+// withMembersStore runs use on the members' stores.
+func (b *backupNoun) withMembersStore(cmd *cobra.Command, timeout time.Duration, use storeUser) error {
 	// An error of use is kept from the client, which would retry or reinterpret it.
 	useErr, err := call(
 		b.app,

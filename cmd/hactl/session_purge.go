@@ -46,7 +46,8 @@ func (s *sessionNoun) purgeCmd() *cobra.Command {
 
 Each member then rewrites its files without any deleted session. If no session matches, not
 even a deleted one that still awaits erasure, nothing is rewritten. With --wait, the exit code
-is 0 only when all members have finished. Backups are not changed. The default timeout is 10m.`,
+is 0 only when all members have finished. Backups are not changed, but a restore repeats the
+purge. The default timeout is 10m.`,
 		Example: "  hactl session purge --label user=42 --wait\n" +
 			"  hactl session purge --selector user=42 --selector user=43,tenant=a\n" +
 			"  hactl session purge --selectors-from users.txt --wait",

@@ -3,14 +3,15 @@
 package main
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -44,20 +45,24 @@ highest TERM and then INDEX in 'hactl snapshot inspect', and start a new cluster
 	}
 	save.Flags().BoolVar(&local, "local", false, "save the state of one node without a quorum; it may be stale")
 	var yes bool
+	backups := &backupNoun{app: a}
 	restore := &cobra.Command{
 		Use: "restore FILE", Short: "Replace sessions, groups and models with those of an archive", Args: exactly(1),
 		Long: `Replace the sessions, groups and models of the cluster with those of an archive.
-The members and the cluster ID are unchanged. If FILE is "-", the archive is read from
-standard input, which needs --yes and space for a copy in $TMPDIR.
+The members and the cluster ID are unchanged, and no purge or revocation is undone. If FILE
+is "-", the archive is read from standard input, which needs --yes and space for a copy in
+$TMPDIR.
 
 Every group gets a new lease. Its primary is demoted, which aborts in-flight requests,
 and a model server that cannot be demoted is restarted. Restore when there is no traffic.
 
 In a fleet, each model keeps its version. Otherwise, all servers load the archive's
 version at once.`,
-		RunE: func(cmd *cobra.Command, args []string) error { return a.restoreSnapshot(cmd, args[0], yes) },
+		RunE: func(cmd *cobra.Command, args []string) error { return backups.restoreSnapshot(cmd, args[0], yes) },
 	}
 	restore.Flags().BoolVar(&yes, "yes", false, "do not prompt for confirmation")
+	restore.Flags().StringVar(&backups.from.IdentityFile, "backup-identity-file", "",
+		"`file` with the age key for a lost cluster's later backups, whose purges and revocations are repeated")
 	return noun("snapshot", "Save, restore and inspect archives of the state", save, restore, a.snapshotInspectCmd())
 }
 
@@ -227,7 +232,7 @@ func spool(source io.Reader) (*os.File, error) {
 	return f, nil
 }
 
-func (a *app) restoreSnapshot(cmd *cobra.Command, path string, yes bool) error {
+func (b *backupNoun) restoreSnapshot(cmd *cobra.Command, path string, yes bool) error {
 	if path == standardStream && !yes {
 		return usageError{
 			adviceError{
@@ -236,7 +241,7 @@ func (a *app) restoreSnapshot(cmd *cobra.Command, path string, yes bool) error {
 			},
 		}
 	}
-	source, err := a.openArchive(path)
+	source, err := b.openArchive(path)
 	if err != nil {
 		return fmt.Errorf("restore snapshot: %w", err)
 	}
@@ -248,39 +253,40 @@ func (a *app) restoreSnapshot(cmd *cobra.Command, path string, yes bool) error {
 		}
 		defer func() { _ = f.Close() }()
 	}
-	return a.restoreFile(cmd, f, path, yes)
+	return b.restoreFile(cmd, f, path, yes)
 }
 
 // restoreFile verifies the archive in f, which path names to the user, and restores it.
-func (a *app) restoreFile(cmd *cobra.Command, f *os.File, path string, yes bool) error {
+func (b *backupNoun) restoreFile(cmd *cobra.Command, f *os.File, path string, yes bool) error {
 	info, err := checkArchive(f)
 	if err != nil {
 		return fmt.Errorf("restore snapshot %s: %w", path, err)
 	}
-	if err := a.warnOfUndonePurges(cmd, info.Header); err != nil {
+	// The client stays with the cluster that answers here: no other one can be overwritten.
+	now, err := b.askStatus(cmd, &pb.StatusRequest{})
+	if err != nil {
 		return fmt.Errorf("restore snapshot: %w", err)
 	}
-	if !yes {
-		// The client stays with the cluster that answers here: no other one can be overwritten.
-		now, err := a.askStatus(cmd, &pb.StatusRequest{})
-		if err != nil {
-			return fmt.Errorf("restore snapshot: %w", err)
-		}
-		if err := a.confirm(yes, restoreQuestion(now, path, info.Header)); err != nil {
-			return err
-		}
+	later, err := spool(strings.NewReader(""))
+	if err != nil {
+		return fmt.Errorf("restore snapshot: %w", err)
 	}
-	resp, err := call(a, cmd, client.Once, archiveTimeout,
+	defer func() { _ = later.Close() }()
+	if err := b.downloadLater(cmd, info.Header, now.GetHeader().GetClusterId(), later); err != nil {
+		return fmt.Errorf("restore snapshot: nothing was changed: %w", err)
+	}
+	if err := b.confirm(yes, restoreQuestion(now, path, info.Header)); err != nil {
+		return err
+	}
+	resp, err := call(b.app, cmd, client.Once, archiveTimeout,
 		func(ctx context.Context, cc grpc.ClientConnInterface) (*pb.RestoreSnapshotResponse, error) {
-			if _, err := f.Seek(0, io.SeekStart); err != nil {
-				return nil, err
-			}
-			return sendArchive(ctx, cc, bufio.NewReaderSize(f, archiveChunkBytes))
+			archive := io.NewSectionReader(f, 0, info.Size)
+			return sendArchive(ctx, cc, io.MultiReader(archive, io.NewSectionReader(later, 0, math.MaxInt64)))
 		})
 	if err != nil {
 		return fmt.Errorf("restore snapshot: %w", err)
 	}
-	return a.print(resp, func(t table) {
+	return b.print(resp, func(t table) {
 		t.line("%d records restored", resp.GetRecords())
 		for _, group := range resp.GetEndedRollouts() {
 			t.line("the rollout of group %s was ended by the restore; "+
@@ -298,7 +304,7 @@ func restoreQuestion(now *pb.StatusResponse, path string, archive *pb.ArchiveHea
 	}
 	return fmt.Sprintf("replace the sessions, groups and models of cluster %s (%s; "+
 		"%s, revision %d) by those of %s (cluster %s, revision %d, written %s), "+
-		"and demote every primary, which aborts its in-flight requests?",
+		"end any rollout, and demote every primary, which aborts its in-flight requests?",
 		now.GetHeader().GetClusterId(), listed(nodes), counted(len(now.GetGroups()), "group"),
 		now.GetHeader().GetRevision(),
 		path, archive.GetClusterId(), archive.GetRevision(), stamp(archive.GetCreatedUnixMs()))

@@ -22,7 +22,6 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/state/feature"
 	"github.com/hastate/hastate/internal/storage/datadir"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/snapshot"
 )
 
@@ -39,10 +38,8 @@ type Config struct {
 	NotLeader func() error
 	// CheckVoters, if set, refuses a state of a size for which a voter has no room.
 	CheckVoters func(size int64) error
-	// Propose puts a command into the log.
-	Propose func(context.Context, *pb.Command) (*pb.Result, error)
-	Clock   clock.Clock
-	Logger  *slog.Logger
+	Clock       clock.Clock
+	Logger      *slog.Logger
 }
 
 // Archives saves and restores the whole state.
@@ -99,9 +96,9 @@ func (a *Archives) write(m *fsm.Machine, w io.Writer) (err error) {
 // restoreTimeout bounds the wait for raft to take an archive.
 const restoreTimeout = 10 * time.Minute
 
-// Restore replaces the state of the cluster by an archive. The archive is stored
-// aside and verified whole before raft sees any of it. Leader only, one at a time
-// (ErrPrecondition).
+// Restore replaces the state of the cluster by an archive. Later archives may follow it in r, whose
+// purges and revocations are repeated, as the cluster's own are. All is stored aside and verified
+// before raft sees any of it. Leader only, one at a time (ErrPrecondition).
 func (a *Archives) Restore(ctx context.Context, r io.Reader) (records uint64, err error) {
 	if a.Raft.State() != raft.Leader {
 		return 0, a.NotLeader()
@@ -119,16 +116,9 @@ func (a *Archives) Restore(ctx context.Context, r io.Reader) (records uint64, er
 	if _, err := io.Copy(&spacious{to: f, room: a.room}, r); err != nil {
 		return 0, fmt.Errorf("write the archive to a temporary file: %w", err)
 	}
-	if _, err := f.Seek(0, io.SeekStart); err != nil {
-		return 0, fmt.Errorf("read the archive: %w", err)
-	}
-	info, err := snapshot.Inspect(f)
+	info, err := a.prepare(f)
 	if err != nil {
-		return 0, fmt.Errorf("%w: the archive cannot be used, nothing was changed: %w", hastate.ErrInvalid, err)
-	}
-	if !info.Header.GetBackup() {
-		return 0, fmt.Errorf("%w: this archive is for transfers between nodes: use one from 'hactl snapshot save'",
-			hastate.ErrInvalid)
+		return 0, err
 	}
 	if err := a.rehearse(f, info); err != nil {
 		return 0, err
@@ -142,7 +132,7 @@ func (a *Archives) Restore(ctx context.Context, r io.Reader) (records uint64, er
 	if err := ctx.Err(); err != nil { // nobody waits for it any more
 		return 0, fmt.Errorf("restore: nothing was changed: %w", err)
 	}
-	if err := a.replaceState(ctx, f, info); err != nil {
+	if err := a.replaceState(f, info); err != nil {
 		return 0, err
 	}
 	if a.Restored != nil {
@@ -151,21 +141,17 @@ func (a *Archives) Restore(ctx context.Context, r io.Reader) (records uint64, er
 	return uint64(a.Dir.State.Records()), nil //nolint:gosec // a count
 }
 
-// replaceState gives a verified archive to Raft, and keeps the fleet's records.
-func (a *Archives) replaceState(ctx context.Context, r io.Reader, info snapshot.Info) error {
-	fleetRecords, err := a.fleetRecords()
-	if err != nil {
+// replaceState gives a verified archive to Raft.
+func (a *Archives) replaceState(r io.Reader, info snapshot.Info) error {
+	// Raft drops its log first. After a crash, the next start finishes the restore, and needs the
+	// purges and revocations from the state file.
+	if err := a.Dir.State.Flush(); err != nil {
 		return fmt.Errorf("restore: nothing was changed: %w", err)
 	}
 	archive := &begun{Reader: r}
 	meta := snapshot.RestoreMeta(info, a.Dir.State.ClusterID(), time.Now())
 	if err := a.Raft.Restore(meta, archive, restoreTimeout); err != nil {
 		return a.notRestored(err, archive.read.Load())
-	}
-	if err := a.writeBack(ctx, fleetRecords); err != nil {
-		// This error must not make a client repeat the restore, which would not bring the records back.
-		return fmt.Errorf("%w: the backup is restored, but the records of the hosts may be the backup's too (%s): "+
-			"run 'hactl apply --overwrite' with the current fleet.yaml", hastate.ErrPrecondition, hastate.Reason(err))
 	}
 	return nil
 }

@@ -67,7 +67,7 @@ func TestRestoreFrom_FollowsTheLine(t *testing.T) {
 
 	d.rebuild()
 	empty := saveOn("n2", "empty start")
-	h.awaitOutput("a restore would wait for a choice", "status")
+	h.awaitOutput("backups-not-restored", "status")
 	d.rebuild("--restore-if-exists", "--restore-cluster", first)
 	d.waiting("sessions: 1, restored from")
 	d.rebuild("--restore-if-exists", "--restore-cluster", second)
@@ -77,6 +77,7 @@ func TestRestoreFrom_FollowsTheLine(t *testing.T) {
 	d.rebuild("--restore-if-exists", "--restore-cluster", second)
 	holds("third")
 
+	h.ok("session", "put", "purged", "private", "--label", "user=42")
 	saveOn("n2", "fourth")
 	h.fails(2, []string{"--yes"}, "backup", "delete", "--cluster", empty)
 	h.says([]string{"deleted"}, "backup", "delete", "--cluster", empty, "--yes")
@@ -84,15 +85,38 @@ func TestRestoreFrom_FollowsTheLine(t *testing.T) {
 	d.rebuild()
 	saveOn("n1", "empty start")
 	h.ok("session", "purge", "--label", "user=42")
-	h.awaitOutput("user=42", "audit", "-o", "json")
-	r := h.run("backup", "restore", "--cluster", first, "--yes")
-	if r.code != 0 || !strings.Contains(r.stderr, "user=42") {
-		t.Fatalf("want a restore that names the purge: %v", r)
-	}
+	h.ok("backup", "restore", "--cluster", first, "--yes")
+	h.fails(1, nil, "session", "get", "purged")
 	holds("fourth") // from the directory of n2
 	saveOn("n1", "fifth")
 	d.rebuild("--restore-if-exists")
 	holds("fifth")
+}
+
+func TestBackupRestore_AfterATotalLossRepeatsAPurge(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	d := &disaster{base: map[string][]string{}}
+	d.cluster = newCluster(t, options{nodeArgs: func(string) []string { return []string{"--backup-to", dir} }})
+	for _, h := range d.hosts {
+		d.base[h.id] = h.nodeArgs
+	}
+	h := hactl{t, []string{"--endpoints", strings.Join(d.endpoints(), ",")}}
+	h.ok("session", "put", "kept", "public", "--label", "user=7")
+	h.ok("session", "put", "purged", "private", "--label", "user=42")
+	before, _ := h.json("backup", "now")["name"].(string)
+	h.ok("session", "purge", "--label", "user=42")
+	h.ok("backup", "now")
+
+	d.rebuild()
+	h.awaitOutput("backups-not-restored", "status")
+	h.ok("backup", "restore", before, "--yes")
+	if out := h.ok("session", "list"); !strings.Contains(out, "kept") || strings.Contains(out, "purged") {
+		t.Errorf("the sessions are:\n%s", out)
+	}
+	if out := h.ok("status"); strings.Contains(out, "backups-not-restored") {
+		t.Errorf("after the restore:\n%s", out)
+	}
 }
 
 func TestBackup_SeesTheStoresOfFollowers(t *testing.T) {

@@ -209,11 +209,12 @@ func (s *Scheduler) survey(ctx context.Context, clusterID string) (b backupstore
 		st.members = members
 	})
 	heads := clusters.Heads()
-	if heads.Find(clusterID) == nil {
-		return b, true, nil
+	superseded = heads.Find(clusterID) == nil
+	isNew := clusters.Find(clusterID) == nil
+	if !superseded || isNew && !s.source.Restored() {
+		s.noteRivals(heads, clusterID)
 	}
-	s.noteRivals(heads, clusterID)
-	return b, false, nil
+	return b, superseded, nil
 }
 
 // refresh marks the last backup as current if it is intact and the state has not changed. Otherwise

@@ -63,6 +63,8 @@ func newWorld(t *testing.T, s Settings) *world {
 
 func (w *world) ClusterID() string { return w.cluster }
 
+func (w *world) Restored() bool { return len(w.summary.GetAncestors()) > 0 }
+
 func (w *world) Fingerprint(context.Context) (string, error) {
 	return fmt.Sprint(w.revision.Load()), nil
 }

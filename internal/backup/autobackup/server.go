@@ -43,9 +43,9 @@ func (s Server) leading() (context.Context, error) {
 	st := s.Scheduler.current()
 	switch {
 	case s.Scheduler.plan == nil && s.IsLeader():
-		return nil, fmt.Errorf("%w: backups are not configured on the leader: "+
+		return nil, fmt.Errorf("%w: %s: "+
 			"start every voter with --backup-to, or for a fleet set backup_to in fleet.yaml",
-			hastate.ErrPrecondition)
+			hastate.ErrPrecondition, backupstore.NotConfigured)
 	case !st.leading():
 		return nil, s.NotLeader()
 	}

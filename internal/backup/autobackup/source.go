@@ -18,6 +18,8 @@ import (
 // Source is the state that is backed up.
 type Source interface {
 	ClusterID() string
+	// Restored reports whether the cluster has taken over the state of another.
+	Restored() bool
 	// Fingerprint summarizes the current state. It or Milestone changes with everything but lease
 	// renewals.
 	Fingerprint(ctx context.Context) (string, error)
@@ -52,6 +54,9 @@ const (
 // ClusterID implements Source.
 func (n NodeSource) ClusterID() string { return n.Dir.State.ClusterID() }
 
+// Restored implements Source.
+func (n NodeSource) Restored() bool { return len(n.Dir.State.BackupSummary().GetAncestors()) > 0 }
+
 // Fingerprint implements Source. Audit entries take no revision, so they are listed separately.
 func (n NodeSource) Fingerprint(ctx context.Context) (string, error) {
 	if err := n.Read(ctx); err != nil { // a deposed leader must not declare a backup current
@@ -76,6 +81,9 @@ func (n NodeSource) Milestone() (string, <-chan struct{}) {
 	m := n.Dir.State
 	changed := m.SettingsChanged()
 	parts := []any{m.FeatureLevel(), m.AuthEnforced(), m.EraseBefore(), n.Generation()}
+	if revision := m.LastRemoval(); revision > 0 {
+		parts = append(parts, revision)
+	}
 	for _, c := range m.RevokedCertificates() {
 		parts = append(parts, c.GetId())
 	}

@@ -29,6 +29,8 @@ type status struct {
 	retention error
 	// rivals lists the clusters whose backups compete with this one's.
 	rivals string
+	// abandoned lists those of them that ended before this one began.
+	abandoned string
 	// surveyed are the clusters that had a finished backup at the last survey.
 	surveyed lineage.Clusters
 	members  memberStores
@@ -98,6 +100,12 @@ func (s *Scheduler) Problems() (problems []problem.Problem) {
 			"the backup to %s is slow (%s): it is at step %q after %v",
 			s.plan.store, last, st.step, time.Since(st.started).Round(time.Second)))
 	}
+	if s.awaitsRestore(st) {
+		problems = append(problems, newProblem(problem.BackupsNotRestored,
+			"this cluster began empty, but %s has the backups of an older one: cluster %s", s.plan.store, st.abandoned).
+			Fix("if that is lost data, run 'hactl backup restore --cluster ID' before applications write more; "+
+				"otherwise give this cluster its own location, or run 'hactl backup delete --cluster ID'"))
+	}
 	if st.retention != nil {
 		problems = append(problems, newProblem(problem.BackupsNotPruned,
 			"old backups cannot be removed from %s: %q", s.plan.store, st.retention))
@@ -105,9 +113,19 @@ func (s *Scheduler) Problems() (problems []problem.Problem) {
 	return problems
 }
 
+// awaitsRestore reports whether the cluster seems to replace a lost one, whose data it lacks.
+func (s *Scheduler) awaitsRestore(st status) bool { return st.abandoned != "" && !s.source.Restored() }
+
 func (s *Scheduler) noteRivals(heads lineage.Clusters, own string) {
-	rivals := heads.Filter(func(c *lineage.Cluster) bool { return c.ID != own }).String()
-	s.update(func(st *status) { st.rivals = rivals })
+	began := time.Now()
+	if c := heads.Find(own); c != nil {
+		began = c.Backups[len(c.Backups)-1].Created
+	}
+	rivals := heads.Filter(func(c *lineage.Cluster) bool { return c.ID != own })
+	s.update(func(st *status) {
+		st.rivals = rivals.String()
+		st.abandoned = rivals.EndedBefore(began).String()
+	})
 }
 
 // Warnings is like Problems, for what does not stop backups.
@@ -116,7 +134,7 @@ func (s *Scheduler) Warnings() (lines []string) {
 	if !st.leading() {
 		return nil
 	}
-	if st.rivals != "" {
+	if st.rivals != "" && !s.awaitsRestore(st) {
 		lines = append(lines, fmt.Sprintf("%s or another member's store also has backups that this cluster does not "+
 			"continue, so a restore would wait for a choice: cluster %s: "+
 			"if that is lost data, run 'hactl backup restore --cluster ID'; "+

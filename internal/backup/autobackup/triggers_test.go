@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -127,5 +128,34 @@ func TestUnreadableForeignManifest_DoesNotStopBackups(t *testing.T) {
 		must(0, os.WriteFile(foreign, nil, 0o600))
 		w.lead()
 		w.has(0)
+	})
+}
+
+func TestNewCluster_WithOlderBackupsHasAProblem(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		lost := newWorld(t, Settings{})
+		lost.cluster = "lost"
+		_, stop := lost.lead()
+		stop()
+		elapse(time.Minute)
+
+		w := newWorld(t, lost.settings)
+		s, _ := w.lead()
+		got := s.Problems()
+		if len(got) != 1 || got[0].Code != problem.BackupsNotRestored || !strings.Contains(got[0].String(), `"lost"`) {
+			t.Errorf("problems: %v", got)
+		}
+
+		// It ends with the restore of any backup, and with a cluster that turns out to be running.
+		w.summary = &pb.BackupSummary{Ancestors: []*pb.Ancestor{{ClusterId: "lost"}}}
+		if got := s.Problems(); got != nil {
+			t.Errorf("after a restore: %v", got)
+		}
+		w.summary = nil
+		lost.lead()
+		elapse(2 * time.Hour)
+		if got := s.Problems(); got != nil || len(s.Warnings()) != 1 {
+			t.Errorf("beside a running cluster: %v, with the warnings %q", got, s.Warnings())
+		}
 	})
 }

@@ -56,6 +56,9 @@ func FromProto(b *pb.Backup) Backup {
 // listed.
 const UnlistedKey = "hastate-unlisted-bin"
 
+// NotConfigured is in the error of a leader that has no store.
+const NotConfigured = "backups are not configured on the leader"
+
 // Get opens a backup as it is stored. It refuses the names of other objects.
 func (s *Store) Get(ctx context.Context, name string) (io.ReadCloser, error) {
 	if _, ok := parseName(name); !ok {

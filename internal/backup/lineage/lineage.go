@@ -145,6 +145,11 @@ func (cs Clusters) ActiveSince(c *Cluster) Clusters {
 	return cs.Filter(func(other *Cluster) bool { return !other.lastAlive.Before(c.Backups[len(c.Backups)-1].Created) })
 }
 
+// EndedBefore returns the clusters that have not written or confirmed a backup since a time.
+func (cs Clusters) EndedBefore(t time.Time) Clusters {
+	return cs.Filter(func(c *Cluster) bool { return c.lastAlive.Before(t) })
+}
+
 // maxListed bounds the clusters in a message.
 const maxListed = 10
 

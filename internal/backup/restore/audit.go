@@ -8,26 +8,14 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/backup/backupstore"
-	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// undone says what a restore of b, which has these settings, takes back from the newest backups of
-// its line.
-func undone(b backupstore.Backup, restored *pb.ClusterSettings, newest []backupstore.Backup) (notes []string) {
+// undone says what a restore of b takes back from the newest backups of its line.
+func undone(b backupstore.Backup, newest []backupstore.Backup) (notes []string) {
 	for _, n := range newest {
-		if n.Index <= b.Index {
-			continue
-		}
-		notes = append(notes, "changes up to the newer backup "+n.Name)
-		if n.Summary.GetPurgeIndex() > max(b.Index, restored.GetEraseBefore()) {
-			notes = append(notes, fmt.Sprintf("session purges between %s and %s: repeat them",
-				b.Created.UTC().Format(time.RFC3339), n.Created.UTC().Format(time.RFC3339)))
-		}
-		for _, id := range n.Summary.GetRevoked() {
-			if _, kept := state.FindRevoked(restored, id); !kept {
-				notes = append(notes, "the revocation of certificate "+id+": repeat it")
-			}
+		if n.Index > b.Index {
+			notes = append(notes, "changes up to the newer backup "+n.Name)
 		}
 	}
 	slices.Sort(notes)

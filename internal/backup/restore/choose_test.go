@@ -205,7 +205,6 @@ func TestAncestry_NameLeftOverFromTheLastRestore(t *testing.T) {
 		ClusterID: "a",
 		Index:     5,
 	}, backupstore.Backup{Name: "mistake", ClusterID: "a", Index: 9}
-	mistake.Summary = &pb.BackupSummary{PurgeIndex: 7, Revoked: []string{"early", "late"}}
 	c := catalog{
 		{requested: true, single: true, backups: []backupstore.Backup{older}},
 		{backups: []backupstore.Backup{older, mistake}},
@@ -213,13 +212,7 @@ func TestAncestry_NameLeftOverFromTheLastRestore(t *testing.T) {
 	var r Restorer
 	ancestors, newest, err := r.ancestry(t.Context(), c, older)
 	must(t, err)
-	notes := strings.Join(
-		undone(older, &pb.ClusterSettings{Revoked: []*pb.RevokedCertificate{{Id: "early"}}}, newest),
-		"\n",
-	)
-	if !strings.Contains(notes, "purges") ||
-		!strings.Contains(notes, "certificate late") ||
-		strings.Contains(notes, "early") {
+	if notes := undone(older, newest); !slices.Equal(notes, []string{"changes up to the newer backup mistake"}) {
 		t.Errorf("undone: %s", notes)
 	}
 	c[1].backups = append(c[1].backups, backupstore.Backup{

@@ -19,6 +19,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/fsm"
 	"github.com/hastate/hastate/internal/backup/backupstore"
 	"github.com/hastate/hastate/internal/base/retry"
@@ -181,13 +182,19 @@ func (r *Restorer) prepare(
 	if err != nil {
 		return nil, err
 	}
-	seed.Audit = func(restored *pb.ClusterSettings) []*pb.AuditEntry {
-		notes := append(undone(b.Backup, restored, newest), r.passedOver(c, b.Backup)...)
-		for _, note := range notes {
-			r.Logger.Warn("the restore undoes later changes", "undone", note)
-		}
-		return r.auditEntries(b.Backup, notes)
+	seed.Removals, err = r.laterRemovals(ctx, c, h, progress)
+	if err != nil {
+		return nil, err
 	}
+	notes := append(undone(b.Backup, newest), r.passedOver(c, b.Backup)...)
+	// Without a cluster, nobody can run such a purge again first.
+	if err := seed.Removals.Check(); err != nil {
+		notes = append(notes, hastate.Reason(err))
+	}
+	for _, note := range notes {
+		r.Logger.Warn("the restore undoes later changes", "undone", note)
+	}
+	seed.Audit = r.auditEntries(b.Backup, notes)
 	if err := r.Dir.Room(2 * info.Size); err != nil { // three copies at most, and one is there
 		return nil, err
 	}
@@ -217,6 +224,50 @@ func (r *Restorer) prepare(
 		ClusterID: seed.First.GetClusterId(),
 	}
 	return snapshot.NewHeader(first, false, now, r.Version), nil
+}
+
+// laterRemovals returns what the backups after an archive have purged and revoked.
+func (r *Restorer) laterRemovals(
+	ctx context.Context,
+	c catalog,
+	archive *pb.ArchiveHeader,
+	progress func(string),
+) (all fsm.Removals, err error) {
+	err = r.clusters(c.backups()).ReadLater(archive, func(b backupstore.Backup) (err error) {
+		progress("reading the purges and revocations in " + b.Name)
+		for _, stored := range c.locate([]backupstore.Backup{b}) {
+			var removals fsm.Removals
+			removals, err = r.readRemovals(ctx, stored, archive.GetCreatedUnixMs())
+			if err == nil {
+				all.Add(removals)
+				break
+			}
+		}
+		return err
+	})
+	return all, err
+}
+
+func (r *Restorer) readRemovals(ctx context.Context, b candidate, backupUnixMs int64) (fsm.Removals, error) {
+	f, err := os.OpenFile(r.Dir.File(datadir.LaterFile), os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return fsm.Removals{}, err
+	}
+	defer r.remove(datadir.LaterFile)
+	defer func() { _ = f.Close() }() // it is removed
+	info, err := b.store.ReadToFile(ctx, b.Backup, f, nil)
+	if err != nil {
+		return fsm.Removals{}, err
+	}
+	state, err := snapshot.NewReader(f)
+	if err != nil {
+		return fsm.Removals{}, err
+	}
+	removals, err := fsm.ReadRemovals(r.Dir.File(datadir.RecoveryFile), state, info.Header, backupUnixMs)
+	if errors.Is(err, fsm.ErrDamaged) { // its text is advice for a data directory
+		err = fmt.Errorf("%s: %w: the state in it is invalid", b.Name, backupstore.ErrCorrupt)
+	}
+	return removals, err
 }
 
 // install gives the prepared state to Raft. The request has term 0, so that a crash leaves either

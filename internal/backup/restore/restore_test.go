@@ -23,8 +23,10 @@ import (
 	"github.com/hastate/hastate/internal/backup/backupstore"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/consensus/raftnode"
+	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/state/feature"
 	"github.com/hastate/hastate/internal/storage/datadir"
+	"github.com/hastate/hastate/internal/storage/purge"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/snapshot"
 )
@@ -315,6 +317,56 @@ func TestRestore_KeepsRolesAndAudit(t *testing.T) {
 		audit[0].GetAction() != "Startup/Restore" ||
 		audit[0].GetNumber() != 2 {
 		t.Errorf("enforced: %v, revoked: %v, audit trail: %v", m.AuthEnforced(), m.RevokedCertificates(), audit)
+	}
+}
+
+func TestRestore_RepeatsTheRemovalsOfLaterBackups(t *testing.T) {
+	t.Parallel()
+	put := func(x *pb.Session) *pb.Command {
+		op := &pb.SessionOp{Op: &pb.SessionOp_Put{Put: &pb.PutRequest{Session: x}}}
+		return &pb.Command{Op: &pb.Command_Sessions{Sessions: &pb.SessionOps{Ops: []*pb.SessionOp{op}}}}
+	}
+	user := func(id string) *pb.Command {
+		return put(&pb.Session{Group: "g", Id: id, Labels: map[string]string{"user": id}})
+	}
+	now := time.Now()
+	record := purge.NewRecords(now.UnixMilli(), "", [][]purge.Label{{{Key: "user", Value: "recorded"}}})[0]
+	audited := &pb.AuditEntry{
+		UnixMs:  now.UnixMilli(),
+		Action:  "ErasureService/PurgeSessions",
+		Target:  "selector=user=audited",
+		Outcome: "OK",
+	}
+	dir := store(t, map[string][]byte{
+		"named": archive(t, "a", 1, now.Add(-time.Hour), user("kept"), user("recorded"), user("audited")),
+	})
+	later := archive(t, "a", 2, now,
+		&pb.Command{Op: &pb.Command_RaiseFeatureLevel{RaiseFeatureLevel: &pb.RaiseFeatureLevel{Level: feature.Level2}}},
+		&pb.Command{Op: &pb.Command_RevokeCertificate{
+			RevokeCertificate: &pb.RevokeCertificate{Certificate: &pb.RevokedCertificate{Id: "stolen"}},
+		}},
+		&pb.Command{Op: &pb.Command_AppendAudit{AppendAudit: &pb.AppendAudit{Entries: []*pb.AuditEntry{audited}}}},
+		put(&pb.Session{Group: auth.FleetGroup, Id: record.ID(), Value: record.Encode()}),
+	)
+	f := newFounder(t, t.TempDir(), filepath.Join(dir, "named"))
+	f.MutualTLS = true
+	f.BackupTo = t.TempDir()
+	s, err := backupstore.Open(backupstore.Config{Location: f.BackupTo})
+	must(t, err)
+	_, err = s.Put(t.Context(), func(w io.Writer) error {
+		_, err := w.Write(later)
+		return err
+	}, "", nil)
+	must(t, err)
+
+	must(t, f.restore(t))
+	m := f.Dir.State
+	page, err := m.Sessions(fsm.SessionQuery{Group: "g"})
+	if len(page.Sessions) != 1 || page.Sessions[0].GetId() != "kept" || m.EraseBefore() == 0 {
+		t.Errorf("sessions: %v, %v; erased before %d", page.Sessions, err, m.EraseBefore())
+	}
+	if !m.CertificateRevoked("stolen") {
+		t.Error("the revocation is undone")
 	}
 }
 

@@ -101,6 +101,7 @@ const (
 	BackupsFailing       Code = "backups-failing"
 	BackupSlow           Code = "backup-slow"
 	BackupsNotPruned     Code = "backups-not-pruned"
+	BackupsNotRestored   Code = "backups-not-restored"
 	FleetVersionDiffers  Code = "fleet-version-differs"
 	FleetHostRemoved     Code = "fleet-host-removed"
 	FleetConfigDiffers   Code = "fleet-config-differs"
@@ -224,6 +225,7 @@ var catalog = []kind{
 	{code: BackupsFailing, scope: perCluster},
 	{code: BackupSlow},
 	{code: BackupsNotPruned, follows: []Code{BackupsFailing}},
+	{code: BackupsNotRestored},
 	{code: FleetVersionDiffers},
 	{code: FleetHostRemoved},
 	{code: FleetConfigDiffers},

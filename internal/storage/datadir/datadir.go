@@ -29,7 +29,9 @@ const (
 	StateFile = "state.db"
 	// UploadFile temporarily holds an archive that is being restored.
 	UploadFile = "upload.archive"
-	// RecoveryFile temporarily holds a copy of the state for a backup without a leader.
+	// LaterFile temporarily holds a later archive, whose purges and revocations a restore repeats.
+	LaterFile = "later.archive"
+	// RecoveryFile temporarily holds a state for a restore, or for a backup without a leader.
 	RecoveryFile = "survivor.db"
 )
 
@@ -93,7 +95,7 @@ func (d *Dir) open() (err error) {
 	if err != nil {
 		return err
 	}
-	for _, left := range []string{UploadFile, RecoveryFile, probeFile} {
+	for _, left := range []string{UploadFile, LaterFile, RecoveryFile, probeFile} {
 		if err := os.Remove(d.File(left)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("remove temporary files of a restore or backup: %w", err)
 		}

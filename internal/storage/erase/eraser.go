@@ -2,8 +2,8 @@
 
 // Package erase purges sessions and removes their bytes from the data directories.
 //
-// A purge deletes sessions and then commits a marker. Each member that has applied the marker
-// rewrites its state file and drops its Raft log up to that point.
+// A purge deletes sessions, records itself, and then commits a marker. Each member that has applied
+// the marker rewrites its state file and drops its Raft log up to that point.
 package erase
 
 import (

@@ -4,6 +4,7 @@ package erase
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -15,7 +16,9 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/fsm"
+	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/state/feature"
+	"github.com/hastate/hastate/internal/storage/purge"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -33,7 +36,7 @@ type Server struct {
 	Conn    func(raft.ServerID) (*grpc.ClientConn, error)
 }
 
-// PurgeSessions deletes the matching sessions and commits the marker that starts the erasure.
+// PurgeSessions deletes the matching sessions, records the purge, and commits the marker that starts the erasure.
 func (s Server) PurgeSessions(ctx context.Context, req *pb.PurgeSessionsRequest) (*pb.PurgeSessionsResponse, error) {
 	selectors, err := parseSelectors(req)
 	if err != nil {
@@ -66,11 +69,11 @@ func (s Server) PurgeSessions(ctx context.Context, req *pb.PurgeSessionsRequest)
 func (s Server) purge(
 	ctx context.Context,
 	req *pb.PurgeSessionsRequest,
-	selectors selectors,
+	selectors purge.Selectors,
 ) (*pb.PurgeSessionsResponse, error) {
 	state := s.Eraser.dir.State
 	residue := state.Residue()
-	resp := &pb.PurgeSessionsResponse{MatchedBySelector: make([]uint64, len(selectors.all))}
+	resp := &pb.PurgeSessionsResponse{MatchedBySelector: make([]uint64, len(selectors.All))}
 
 	// Delete what matches, in one scan.
 	for _, group := range state.SessionGroups() {
@@ -80,7 +83,11 @@ func (s Server) purge(
 		err := s.scan(ctx, group, func(sessions []*pb.Session) error {
 			residue.Scanned(sessions)
 			matching := slices.DeleteFunc(sessions, func(session *pb.Session) bool {
-				return !selectors.match(session.GetLabels(), resp.GetMatchedBySelector())
+				positions := selectors.Matching(session.GetLabels())
+				for _, i := range positions {
+					resp.MatchedBySelector[i]++
+				}
+				return len(positions) == 0
 			})
 			resp.Matched += uint64(len(matching))
 			if req.GetDryRun() {
@@ -96,10 +103,21 @@ func (s Server) purge(
 		return resp, nil
 	}
 
+	// Also if nothing has matched: a backup may have sessions that were deleted or have expired.
+	if err := s.record(ctx, req.GetGroup(), selectors); err != nil {
+		return nil, err
+	}
+	if err := s.Read(ctx); err != nil {
+		return nil, err
+	}
+	if state.Residue() != residue {
+		return nil, errors.New("a restore may have brought sessions back meanwhile")
+	}
+
 	// A session that is gone matches too while its bytes are not: it may have expired, or an
 	// interrupted purge may have deleted it.
 	resp.Index = state.EraseBefore()
-	matchesDeleted := slices.ContainsFunc(selectors.all, func(labels []fsm.Label) bool {
+	matchesDeleted := slices.ContainsFunc(selectors.All, func(labels []purge.Label) bool {
 		return state.Residue().MayHave(labels, resp.GetIndex())
 	})
 	resp.NothingToErase = resp.GetMatched() == 0 && !matchesDeleted && !req.GetEraseDeleted()
@@ -114,6 +132,25 @@ func (s Server) purge(
 		residue.Complete()
 	}
 	return resp, nil
+}
+
+// record commits what a restore needs to repeat a purge.
+func (s Server) record(ctx context.Context, group string, selectors purge.Selectors) error {
+	for _, record := range purge.NewRecords(time.Now().UnixMilli(), group, selectors.All) {
+		stored, _, err := s.Eraser.dir.State.Session(auth.FleetGroup, record.ID())
+		if err != nil {
+			return err
+		}
+		earlier, _ := purge.Decode(stored.GetValue()) // there is none at first
+		record.UnixMs = max(record.UnixMs, earlier.UnixMs+1)
+
+		put := &pb.PutRequest{Session: &pb.Session{Group: auth.FleetGroup, Id: record.ID(), Value: record.Encode()}}
+		ops := &pb.SessionOps{Ops: []*pb.SessionOp{{Op: &pb.SessionOp_Put{Put: put}}}}
+		if _, err := s.commit(ctx, &pb.Command{Op: &pb.Command_Sessions{Sessions: ops}}, auth.FleetGroup); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // scan passes on a group's sessions without their values, a page at a time.

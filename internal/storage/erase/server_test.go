@@ -114,8 +114,10 @@ func anyOf(selectors ...string) *pb.PurgeSessionsRequest {
 }
 
 func TestPurgeSessions_ReportsAnInterruption(t *testing.T) {
-	// The first proposal deletes the session, and the second starts the erasure.
-	for proposals, want := range []error{hastate.ErrNoLeader, hastate.ErrOutcomeUnknown, nil} {
+	// The first proposal deletes the session, the second records the purge, and the third starts the
+	// erasure.
+	outcomes := []error{hastate.ErrNoLeader, hastate.ErrOutcomeUnknown, hastate.ErrOutcomeUnknown, nil}
+	for proposals, want := range outcomes {
 		s := newStore(t)
 		s.put("user=42")
 		s.proposals = proposals
@@ -123,7 +125,7 @@ func TestPurgeSessions_ReportsAnInterruption(t *testing.T) {
 		if _, err := s.purge(req); !errors.Is(err, want) {
 			t.Errorf("leader lost after %d proposals: got %v, want %v", proposals, err, want)
 		}
-		s.proposals = 2
+		s.proposals = 3
 		s.wantErasure(want != nil, "repeated", req)
 	}
 }
@@ -133,7 +135,7 @@ func TestPurgeSessions_TakesManySelectors(t *testing.T) {
 	for _, labels := range []string{"user=1", "user=2,tenant=a", "user=2,tenant=b", "user=3,tenant=a", "user=1,x=y"} {
 		s.put(labels)
 	}
-	s.proposals = 2 // one batch of deletions, and one erasure
+	s.proposals = 3 // one batch of deletions, one record, and one erasure
 	resp, err := s.purge(anyOf("user=1", "tenant=a,user=2", "x=y", "user=9"))
 	if err != nil || resp.GetMatched() != 3 || !slices.Equal(resp.GetMatchedBySelector(), []uint64{2, 1, 1, 0}) {
 		t.Fatalf("got %v, %v", resp, err)

@@ -57,7 +57,8 @@ type ClusterServiceClient interface {
 	// SaveSnapshot streams the whole state as an archive.
 	SaveSnapshot(ctx context.Context, in *SaveSnapshotRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[SaveSnapshotResponse], error)
 	// RestoreSnapshot replaces the sessions, groups and models of the cluster by
-	// those of an archive. Members and cluster id stay.
+	// those of an archive. Members and cluster id stay, and no purge or revocation is undone.
+	// Later archives may follow the first, whose purges and revocations are repeated too.
 	RestoreSnapshot(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[RestoreSnapshotRequest, RestoreSnapshotResponse], error)
 }
 
@@ -196,7 +197,8 @@ type ClusterServiceServer interface {
 	// SaveSnapshot streams the whole state as an archive.
 	SaveSnapshot(*SaveSnapshotRequest, grpc.ServerStreamingServer[SaveSnapshotResponse]) error
 	// RestoreSnapshot replaces the sessions, groups and models of the cluster by
-	// those of an archive. Members and cluster id stay.
+	// those of an archive. Members and cluster id stay, and no purge or revocation is undone.
+	// Later archives may follow the first, whose purges and revocations are repeated too.
 	RestoreSnapshot(grpc.ClientStreamingServer[RestoreSnapshotRequest, RestoreSnapshotResponse]) error
 	mustEmbedUnimplementedClusterServiceServer()
 }
