@@ -85,7 +85,9 @@ func TestRestoreFrom_FollowsTheLine(t *testing.T) {
 	d.rebuild()
 	saveOn("n1", "empty start")
 	h.ok("session", "purge", "--label", "user=42")
-	h.ok("backup", "restore", "--cluster", first, "--yes")
+	if r := h.run("backup", "restore", "--cluster", first, "--yes"); r.code != 0 {
+		t.Fatal(r)
+	}
 	h.fails(1, nil, "session", "get", "purged")
 	holds("fourth") // from the directory of n2
 	saveOn("n1", "fifth")
@@ -110,7 +112,9 @@ func TestBackupRestore_AfterATotalLossRepeatsAPurge(t *testing.T) {
 
 	d.rebuild()
 	h.awaitOutput("backups-not-restored", "status")
-	h.ok("backup", "restore", before, "--yes")
+	if r := h.run("backup", "restore", before, "--yes"); r.code != 0 {
+		t.Fatal(r)
+	}
 	if out := h.ok("session", "list"); !strings.Contains(out, "kept") || strings.Contains(out, "purged") {
 		t.Errorf("the sessions are:\n%s", out)
 	}
