@@ -166,8 +166,8 @@ func (d *decoder) mapping(n *yaml.Node, v reflect.Value, path, itemForm string) 
 		}
 		names := keysOf(v.Type())
 		i := slices.Index(names, key)
-		if i < 0 {
-			d.unknownKey(n, &value, path, key, names)
+		if i < 0 || isNoKey(key) {
+			d.unknownKey(n, &value, path, key, slices.DeleteFunc(names, isNoKey))
 			continue
 		}
 		form := v.Type().Field(i).Tag.Get("input")
@@ -186,6 +186,9 @@ func keysOf(t reflect.Type) []string {
 	}
 	return names
 }
+
+// isNoKey reports whether a result of keysOf belongs to a field that no file may set.
+func isNoKey(name string) bool { return name == "-" || name == "" }
 
 func (d *decoder) unknownKey(mapping, at *yaml.Node, path, key string, names []string) {
 	for i := 0; i < len(mapping.Content) && len(d.errs) < maxYAMLErrors; i += 2 {

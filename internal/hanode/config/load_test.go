@@ -185,6 +185,8 @@ func TestReadFile_Refuses(t *testing.T) {
 	for text, want := range map[string]string{
 		"nodeid: x\n":                           `line 1: top level: key "nodeid" is not known (did you mean node_id?)`,
 		"node_id: x\ntls: {crt: y}\n":           `line 2: tls: key "crt" is not known (valid keys: cert, key, ca)`,
+		"no_such_key: x\n":                      `, child)`,
+		"\"-\": true\n":                         `key "-" is not known`,
 		"instances: [{tags: {zones: y}}]\n":     `instances[0].tags: key "zones" is not known`,
 		"instances: [{name: y}]\n":              `instances[0]: key "name" is not known`,
 		"instances: [{canary: 3}]\n":            "instances[0].canary: expected a mapping",
