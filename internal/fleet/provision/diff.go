@@ -4,7 +4,10 @@ package provision
 
 import (
 	"slices"
+	"strconv"
 	"strings"
+
+	"go.yaml.in/yaml/v3"
 
 	"github.com/hastate/hastate/internal/base/input"
 )
@@ -19,11 +22,12 @@ func splitLines(text string) []string {
 	return strings.Split(strings.TrimSuffix(text, "\n"), "\n")
 }
 
-// hunk is one difference between an old and a new text. It replaces old[start:end] with lines.
+// hunk is one difference between an old and a new text.
 type hunk struct {
-	start int
-	end   int
-	lines []string
+	// start is where it begins in each.
+	start   linePair
+	removed []string
+	added   []string
 }
 
 // linePair has the index of a line in the old text, and of one in the new text.
@@ -57,7 +61,7 @@ func hunkBetween(from, to []string, start, end linePair) (h hunk, differs bool) 
 		end.from--
 		end.to--
 	}
-	h = hunk{start: start.from, end: end.from, lines: to[start.to:end.to]}
+	h = hunk{start: start, removed: from[start.from:end.from], added: to[start.to:end.to]}
 	return h, start != end
 }
 
@@ -109,4 +113,53 @@ func uniqueLines(text []string) map[string]int {
 		}
 	}
 	return indexes
+}
+
+// sameDocument reports whether two YAML texts have the same keys and values.
+func sameDocument(from, to []string) bool {
+	var a, b yaml.Node
+	return yaml.Unmarshal([]byte(strings.Join(from, "\n")), &a) == nil &&
+		yaml.Unmarshal([]byte(strings.Join(to, "\n")), &b) == nil &&
+		sameValue(&a, &b)
+}
+
+// diffYAML is diff without regard to quotes, comments and blank lines.
+func diffYAML(from, to []string) []hunk {
+	from, fromMeanings := meaningfulLines(from)
+	to, toMeanings := meaningfulLines(to)
+	hunks := diff(fromMeanings, toMeanings)
+	for i, h := range hunks {
+		hunks[i].removed = from[h.start.from:][:len(h.removed)]
+		hunks[i].added = to[h.start.to:][:len(h.added)]
+	}
+	return hunks
+}
+
+// meaningfulLines returns the lines of a YAML text that say something, and for each a form that does
+// not depend on how it is written.
+func meaningfulLines(text []string) (lines, meanings []string) {
+	for _, line := range text {
+		content := strings.TrimLeft(line, " ")
+		indent := line[:len(line)-len(content)]
+
+		var document yaml.Node
+		meaning := line // it may be part of a longer value
+		if yaml.Unmarshal([]byte(content), &document) == nil {
+			if len(document.Content) == 0 {
+				continue
+			}
+			meaning = indent + meaningOf(&document)
+		}
+		lines = append(lines, line)
+		meanings = append(meanings, meaning)
+	}
+	return lines, meanings
+}
+
+func meaningOf(node *yaml.Node) string {
+	parts := []string{strconv.Itoa(int(node.Kind)), strconv.Quote(node.Value)}
+	for _, child := range node.Content {
+		parts = append(parts, meaningOf(child))
+	}
+	return "(" + strings.Join(parts, " ") + ")"
 }

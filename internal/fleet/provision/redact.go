@@ -12,6 +12,9 @@ import (
 // hidden stands for a secret in what the operator is shown.
 const hidden = "(hidden)"
 
+// onlyLayout describes a file that is written again with the same meaning.
+const onlyLayout = "the same settings, in another layout"
+
 // describeChange returns the lines of a file that differ, with - and +, and without secrets.
 func describeChange(name string, from, to []string) (description []string) {
 	show := func(sign string, lines []string) {
@@ -23,9 +26,19 @@ func describeChange(name string, from, to []string) (description []string) {
 			}
 		}
 	}
-	for _, h := range diff(from, to) {
-		show("- ", from[h.start:h.end])
-		show("+ ", h.lines)
+	hunks := diff(from, to)
+	if path.Ext(name) == ".yaml" && len(hunks) > 0 {
+		if sameDocument(from, to) {
+			return []string{onlyLayout}
+		}
+		// In a text of several lines, quotes and blank lines do count.
+		if meaningful := diffYAML(from, to); len(meaningful) > 0 {
+			hunks = meaningful
+		}
+	}
+	for _, h := range hunks {
+		show("- ", h.removed)
+		show("+ ", h.added)
 	}
 	return description
 }
