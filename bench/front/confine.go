@@ -21,13 +21,11 @@ func (r *Rig) Confine(f *Front) error {
 	others := fmt.Sprint("1-", runtime.NumCPU()-1)
 	err := confine(os.Getpid(), others)
 	for _, p := range r.procs.All() {
-		cores := others
-		if slices.Contains(f.procs, p) {
-			cores = "0"
+		if !slices.Contains(f.procs, p) {
+			err = errors.Join(err, confine(p.Pid(), others))
 		}
-		err = errors.Join(err, confine(p.Pid(), cores))
 	}
-	return err
+	return errors.Join(err, f.each(func(pid int) error { return confine(pid, "0") }))
 }
 
 func confine(pid int, cores string) error {

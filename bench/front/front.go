@@ -263,6 +263,12 @@ func (f *Front) ResidentMiB() (all float64, err error) {
 	return all, err
 }
 
+// isChildOf finds the process that serves for "hanode gate", which has a group of its own.
+func isChildOf(pid, parent int) bool {
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid)) // it may have just ended
+	return strings.Contains(string(status), fmt.Sprintf("\nPPid:\t%d\n", parent))
+}
+
 // each calls fn with the processes of a front and their workers: each was started as the first of a group.
 func (f *Front) each(fn func(pid int) error) error {
 	entries, err := os.ReadDir("/proc")
@@ -279,7 +285,7 @@ func (f *Front) each(fn func(pid int) error) error {
 			continue // it has just ended
 		}
 		for _, p := range f.procs {
-			if group != p.Pid() {
+			if group != p.Pid() && !isChildOf(pid, p.Pid()) {
 				continue
 			}
 			if err := fn(pid); err != nil {

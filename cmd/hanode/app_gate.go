@@ -6,12 +6,12 @@ import (
 	"cmp"
 	"context"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"os"
 	"runtime/debug"
-	"sync"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/credentials/insecure"
@@ -39,7 +39,8 @@ their gates. The members check each request's API key, limits and path.
 
 BUNDLE is the directory app-gate that "hactl init" writes, or the gate.yaml in it. Flags override
 that file. The first SIGINT or SIGTERM lets running requests finish, and a second one cuts them.
-On Linux, "hanode reload PID" switches it to a new binary or bundle without refusing a connection.`,
+On Linux, "hanode reload PID" switches it to a new binary or bundle without refusing a connection,
+and a gate that hangs is restarted. A gate that reaches no member reads the bundle's members again.`,
 		Example: `  hanode gate app-gate
   hanode gate --members gpu1:7001,gpu2:7001 --tls-cert gate.pem --tls-key gate.key --tls-ca ca.pem`,
 		Args: func(cmd *cobra.Command, args []string) error {
@@ -53,11 +54,8 @@ On Linux, "hanode reload PID" switches it to a new binary or bundle without refu
 			if len(args) == 1 {
 				bundle = args[0]
 			}
-			o, err := config.LoadAppGate(bundle, cmd.Flags())
-			if err != nil {
-				return usageError{err}
-			}
-			return runAppGate(cmd.Context(), o, cmd.ErrOrStderr())
+			load := func() (config.AppGate, error) { return config.LoadAppGate(bundle, cmd.Flags()) }
+			return runAppGate(cmd.Context(), load, cmd.ErrOrStderr())
 		},
 	}
 	config.DefineAppGateFlags(cmd.Flags())
@@ -76,11 +74,29 @@ func checkGateRole(leaf *x509.Certificate) error {
 	return err
 }
 
-func runAppGate(ctx context.Context, o config.AppGate, stderr io.Writer) error {
+// currentMembers returns the members of a running gate's bundle. They may be reached only with the
+// TLS settings that the bundle has now.
+func currentMembers(running config.AppGate, load func() (config.AppGate, error)) ([]string, error) {
+	now, err := load()
+	if err != nil {
+		return nil, err
+	}
+	if now.TLS != running.TLS {
+		return nil, errors.New("its tls settings have changed, so reload the gate")
+	}
+	return now.Members, nil
+}
+
+func runAppGate(ctx context.Context, load func() (config.AppGate, error), stderr io.Writer) error {
+	o, err := load()
+	if err != nil {
+		return usageError{err}
+	}
 	host, _ := os.Hostname() // it is only a label
 	cfg := appgate.Config{
 		Name:        cmp.Or(o.Name, host),
 		Members:     o.Members,
+		ReadMembers: func() ([]string, error) { return currentMembers(o, load) },
 		Credentials: insecure.NewCredentials(),
 		Logger:      slog.New(slog.NewTextHandler(stderr, nil)),
 		NeedsKeys:   o.NeedsKeys(),
@@ -88,10 +104,6 @@ func runAppGate(ctx context.Context, o config.AppGate, stderr io.Writer) error {
 		StopTimeout: o.StopTimeout,
 		Idle:        debug.FreeOSMemory,
 	}
-	var reloading sync.WaitGroup
-	defer reloading.Wait()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	if o.TLS.Cert != "" {
 		cert, err := tlscert.OpenClient(tlscert.Files{Cert: o.TLS.Cert, Key: o.TLS.Key, CA: o.TLS.CA}, checkGateRole)
 		if err != nil {
@@ -99,8 +111,9 @@ func runAppGate(ctx context.Context, o config.AppGate, stderr io.Writer) error {
 		}
 		cfg.Credentials = cert.Mutual()
 		cfg.Certificate = cert.MutualLeaf
-		// It ends with ctx.
-		reloading.Go(func() { _ = tlscert.NewReloader([]*tlscert.Certificate{cert}, func() {}, cfg.Logger).Run(ctx) })
+		cfg.RenewCredentials = func(ctx context.Context) {
+			_ = tlscert.NewReloader([]*tlscert.Certificate{cert}, func() {}, cfg.Logger).Run(ctx) // it ends with ctx
+		}
 	}
 	return serveAppGate(ctx, cfg, o.Listen)
 }

@@ -233,7 +233,7 @@ func TestUploads_KilledGateLeavesNoFile(t *testing.T) {
 
 	// The gate has the upload in a private file.
 	var spooled []string
-	descriptors, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", f.gate.Pid()))
+	descriptors, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", servingProcess(t, f.gate)))
 	for _, descriptor := range descriptors {
 		target, _ := os.Readlink(descriptor)
 		if info, err := os.Stat(descriptor); err == nil && strings.HasPrefix(target, f.spoolDir) {

@@ -45,7 +45,7 @@ var errRefused = errors.New("refused")
 // member is an address that the gate may poll.
 type member struct {
 	address string
-	// seed is set if it is from the bundle, and is therefore never forgotten.
+	// seed is set if it is from the bundle, and is therefore kept while the bundle has it.
 	seed    bool
 	watched bool
 	tried   time.Time

@@ -18,13 +18,17 @@ import (
 	"github.com/hastate/hastate/internal/gate/proxy"
 )
 
-// Config is what Run needs. Certificate, AccessLog, Idle, TakeOver and Replaced are optional.
+// Config is what Run needs. Only Name, Members, Credentials and Logger are required.
 type Config struct {
 	// Name is what status shows.
 	Name string
 	// Members are gRPC addresses. One of them must respond, and names the others.
-	Members     []string
+	Members []string
+	// ReadMembers returns what Members would be at a new start. It is called while no member responds.
+	ReadMembers func() ([]string, error)
 	Credentials credentials.TransportCredentials
+	// RenewCredentials keeps Credentials current until its context ends.
+	RenewCredentials func(context.Context)
 	// Certificate returns the certificate that Credentials would present now.
 	Certificate func() *x509.Certificate
 	Logger      *slog.Logger
@@ -35,6 +39,8 @@ type Config struct {
 	StopTimeout time.Duration
 	// Idle is called now and then while there are no requests.
 	Idle func()
+	// Heartbeat is called every few seconds, unless the gate's routes or counts are locked for good.
+	Heartbeat func()
 	// TakeOver is set while another process serves the port. Run then accepts no connection until it
 	// has routes and has called TakeOver.
 	TakeOver func()
@@ -74,6 +80,16 @@ func Run(ctx context.Context, cfg Config, l net.Listener) error {
 	for range watchers {
 		tasks.Go(func() { r.run(running) })
 	}
+	if cfg.ReadMembers != nil {
+		tasks.Go(func() { r.followBundle(running) })
+	}
+	if cfg.RenewCredentials != nil {
+		tasks.Go(func() { cfg.RenewCredentials(running) })
+	}
+	heartbeat := func() {}
+	if cfg.Heartbeat != nil {
+		heartbeat = cfg.Heartbeat
+	}
 	if cfg.TakeOver != nil {
 		if err := r.awaitRoutes(ctx, running); err != nil {
 			stop(err)
@@ -91,6 +107,7 @@ func Run(ctx context.Context, cfg Config, l net.Listener) error {
 		drain(ctx, running, cfg, g)
 	})
 	for idle := 0; retry.SleepOrWake(running, reportInterval, drained) == nil && !isClosed(drained); idle++ {
+		heartbeat()
 		if r.report(running, false) {
 			idle = 0
 		} else if idle%idleReports == 1 && cfg.Idle != nil {

@@ -10,7 +10,6 @@ import (
 	"net"
 	"os"
 	"os/signal"
-	"runtime/debug"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -27,9 +26,12 @@ import (
 // In a reload, the next process inherits the listener, and takes over once it has routes. The
 // previous one then only finishes its requests.
 //
-// In a restart, systemd starts the next process only after the main one has exited. So under systemd
-// the main process never serves: it starts a second one, and exits on the unit's RestartKillSignal.
-// The orphan finishes its requests, and systemd keeps the port open for the next (stored_port.go).
+// In a restart, systemd starts the next process only after the main one has exited. That one never
+// serves (app_gate_supervisor.go), and exits on the unit's RestartKillSignal. The orphan finishes its
+// requests, and systemd keeps the port open for the next (stored_port.go).
+
+// stuckAfter is the time without a heartbeat after which a gate fails its probes.
+const stuckAfter = 10 * time.Second
 
 // appGate is one process of an application gate.
 type appGate struct {
@@ -39,6 +41,8 @@ type appGate struct {
 	replaced chan struct{}
 	// retire gives up the port. It may be called again.
 	retire func()
+	// heartbeat is the time of the last call of appgate.Config.Heartbeat.
+	heartbeat atomic.Pointer[time.Time]
 }
 
 // RunAppGate is appgate.Run on address, for a gate that can be reloaded.
@@ -55,11 +59,8 @@ func (r *Reloader) RunAppGate(ctx context.Context, cfg appgate.Config, address s
 	if err != nil {
 		return fmt.Errorf("%w: choose another address with --listen", err)
 	}
-	r.control, err = r.ListenControl()
-	if err != nil {
-		cfg.Logger.Warn("cannot open the control socket; 'hanode reload' will not work", "error", err)
-	}
-	if r.IsFirst() && underSystemd() {
+	g.openControl()
+	if r.IsFirst() {
 		_ = listener.Close() // the next process gets the copies that are kept
 		g.closeControl()
 		return g.standIn(ctx)
@@ -67,39 +68,18 @@ func (r *Reloader) RunAppGate(ctx context.Context, cfg appgate.Config, address s
 	return g.serve(ctx, listener)
 }
 
-func (g *appGate) closeControl() {
-	if g.control != nil {
-		_ = g.control.Close()
+func (g *appGate) openControl() {
+	var err error
+	g.control, err = g.ListenControl()
+	if err != nil {
+		g.cfg.Logger.Warn("cannot open the control socket; 'hanode reload' will not work, "+
+			"and a hang will not be noticed", "error", err)
 	}
 }
 
-// standIn is the main process of the systemd service.
-func (g *appGate) standIn(ctx context.Context) error {
-	restart := make(chan os.Signal, 1)
-	signal.Notify(restart, syscall.SIGHUP)
-	defer signal.Stop(restart)
-
-	parent := reload.NewSupervisor()
-	starting, cancel := context.WithTimeout(ctx, checkTimeout)
-	defer cancel()
-	if _, err := g.Start(starting, g.Executable, nil, handover{}, nil); err != nil {
-		return err
-	}
-	g.Close()
-	if err := notifySystemd("READY=1"); err != nil {
-		g.cfg.Logger.Warn("cannot notify systemd; it will stop this gate at its start timeout", "error", err)
-	}
-
-	exited := make(chan error, 1)
-	go func() { // for the life of the process
-		exited <- supervise(parent, g.Current, func() bool { return true }, g.cfg.StopTimeout)
-	}()
-	select {
-	case err := <-exited:
-		return err
-	case <-restart:
-		g.cfg.Logger.Info("restarting; running requests finish in the background")
-		return nil
+func (g *appGate) closeControl() {
+	if g.control != nil {
+		_ = g.control.Close()
 	}
 }
 
@@ -109,11 +89,11 @@ func (g *appGate) serve(ctx context.Context, listener net.Listener) error {
 	defer stop()
 	if underSystemd() {
 		signal.Ignore(syscall.SIGHUP) // the main process passes it on before it exits
+		g.Outlive(func() {
+			g.retire()
+			stop()
+		})
 	}
-	g.Outlive(func() {
-		g.retire()
-		stop()
-	})
 
 	current := make(chan struct{})
 	takeOver := func() {
@@ -126,6 +106,8 @@ func (g *appGate) serve(ctx context.Context, listener net.Listener) error {
 	}
 	cfg := g.cfg
 	cfg.Replaced = g.replaced
+	cfg.Heartbeat = func() { g.heartbeat.Store(new(time.Now())) }
+	cfg.Heartbeat()
 	if g.previous.GateServes {
 		cfg.TakeOver = takeOver
 	} else {
@@ -133,14 +115,11 @@ func (g *appGate) serve(ctx context.Context, listener net.Listener) error {
 	}
 
 	var runErr error
-	var drained atomic.Bool
 	finished := make(chan struct{})
-	go func() { // the process may exit first, after the stop timeout
+	go func() {
 		defer close(finished)
 		runErr = appgate.Run(ctx, cfg, listener)
-		drained.Store(true)
 		stop()
-		debug.FreeOSMemory() // the first process stays
 	}()
 
 	select {
@@ -148,37 +127,37 @@ func (g *appGate) serve(ctx context.Context, listener net.Listener) error {
 	case <-finished:
 		return runErr
 	}
-	parent := g.awaitReload(ctx)
+	g.awaitReload(ctx)
 	g.Close()
 	select {
 	case <-g.replaced:
 	default:
 		forgetStoredPort() // a stopping gate must refuse connections, not queue them
 	}
-	if parent != nil {
-		return supervise(parent, g.Current, drained.Load, cfg.StopTimeout)
-	}
 	<-finished
 	return runErr
 }
 
-// awaitReload serves the control socket until ctx ends or another process has taken over. In the
-// first process, it then returns that process's supervisor, and otherwise nil.
-func (g *appGate) awaitReload(ctx context.Context) (parent *reload.Supervisor) {
+// awaitReload serves the control socket until ctx ends or another process has taken over.
+func (g *appGate) awaitReload(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	requests := make(chan reloadRequest)
 	if g.control != nil {
 		go reload.Serve(g.control, func(req Request, respond func(Response)) { // it ends with closeControl
 			if !req.Reload {
-				respond(Response{Version: build.Version()})
+				respond(Response{Version: build.Version(), Stuck: time.Since(*g.heartbeat.Load()) > stuckAfter})
 				return
 			}
-			select {
-			case requests <- reloadRequest{Request: req, respond: respond}:
-			case <-ctx.Done():
-				respond(Response{Error: "the gate is already reloading or stopping"})
-			}
+
+			// A reload that waits for another must not hold up the probes.
+			go func() { // it ends with ctx
+				select {
+				case requests <- reloadRequest{Request: req, respond: respond}:
+				case <-ctx.Done():
+					respond(Response{Error: "the gate is already reloading or stopping"})
+				}
+			}()
 		})
 	}
 	defer g.closeControl()
@@ -188,7 +167,7 @@ func (g *appGate) awaitReload(ctx context.Context) (parent *reload.Supervisor) {
 		select {
 		case req = <-requests:
 		case <-ctx.Done():
-			return nil
+			return
 		}
 		next, err := g.startNext(ctx, req.Env)
 		if err != nil {
@@ -198,9 +177,6 @@ func (g *appGate) awaitReload(ctx context.Context) (parent *reload.Supervisor) {
 			continue
 		}
 
-		if g.IsFirst() {
-			parent = reload.NewSupervisor()
-		}
 		if ctx.Err() != nil { // the signal came too early to be forwarded
 			_ = next.Signal(syscall.SIGTERM)
 		}
@@ -208,7 +184,7 @@ func (g *appGate) awaitReload(ctx context.Context) (parent *reload.Supervisor) {
 		g.closeControl() // the caller's next request is for the new process
 		g.cfg.Logger.Info("reloaded; the previous process finishes its requests", "pid", next.Pid)
 		req.respond(Response{})
-		return parent
+		return
 	}
 }
 

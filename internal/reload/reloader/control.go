@@ -45,6 +45,8 @@ type Response struct {
 	Canary time.Duration `json:",omitempty"`
 	// Busy says what a drain still waits for, or is empty.
 	Busy string `json:",omitempty"`
+	// Stuck is set by an application gate whose own tasks make no progress.
+	Stuck bool `json:",omitempty"`
 }
 
 // ServerFailure is not nil if the model server has exited by itself, and has not come up since.
