@@ -159,6 +159,8 @@ type InstanceConfig struct {
 	// Version is the name and version of the registered model that the server was started with, for
 	// one that does not show its digest; nil: that is not said.
 	Version *pb.ModelRef
+	// Variant names how the server's files differ on purpose from those of the group's other servers.
+	Variant string
 	// Open makes the adapter of Attach; nil: instance.Open.
 	Open func(instance.Config) (instance.Instance, error)
 	// Kill ends the server's process when it does not obey and its lease ends; nil: nobody can. nil

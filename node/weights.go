@@ -27,15 +27,15 @@ type serverWeights struct {
 }
 
 // identifyWeights returns an instance whose weights the cluster learns. inner is the one that it wraps.
-// A server with a version needs no other identity.
 func (n *Node) identifyWeights(in InstanceConfig, attached, inner adapter.Instance) adapter.Instance {
-	if in.Version != nil || in.Attach.Kind == adapter.KindGRPC {
+	if in.Attach.Kind == adapter.KindGRPC {
 		return attached
 	}
 	launcher, _ := inner.(watcher.Launcher)
 	watched := watcher.New(attached, watcher.Config{
 		Attach:   in.Attach,
 		Address:  in.Address,
+		Variant:  in.Variant,
 		Launcher: launcher,
 		File:     n.dir.File("weights-" + url.PathEscape(in.Group) + ".json"),
 		Logger:   n.log.With("group", in.Group),
@@ -122,15 +122,17 @@ func (n *Node) weightsProblems() (problems []problem.Problem) {
 			if len(names) == 0 {
 				continue
 			}
-			problems = append(problems, weightsProblem(in, self, other, names))
+			what := weights.Servers[self].For(names[0]).Difference(weights.Servers[other].For(names[0]))
+			problems = append(problems, weightsProblem(in, self, other, what, names))
 			break
 		}
 	}
 	return problems
 }
 
-// weightsProblem says that a node's server differs from another's in the named models.
-func weightsProblem(in InstanceConfig, node, other string, names []string) problem.Problem {
+// weightsProblem says that a node's server differs from another's in the named models. what is the
+// difference in the first.
+func weightsProblem(in InstanceConfig, node, other, what string, names []string) problem.Problem {
 	models := fmt.Sprintf("%q", names[0])
 	if len(names) > 1 {
 		models += fmt.Sprintf(" and %d more", len(names)-1)
@@ -138,9 +140,10 @@ func weightsProblem(in InstanceConfig, node, other string, names []string) probl
 	p := problem.New(
 		problem.ServerWeightsDiffer,
 		problem.Server(in.Group, node),
-		"the model server of group %s on %s has other weights for %s than the one on %s, so they share no requests for it",
+		"the model server of group %s on %s has %s for %s than the one on %s, so they share no requests for it",
 		in.Group,
 		node,
+		what,
 		models,
 		other,
 	)
@@ -148,8 +151,8 @@ func weightsProblem(in InstanceConfig, node, other string, names []string) probl
 		return p.Fix("pull or create the same model on both")
 	}
 	const advice = "give both the same files and restart the wrong one, or if they differ on purpose, "
-	return p.Fix(advice + "give both the same --instance-version").
-		FixInFleet(advice + "give the model a version in fleet.yaml")
+	return p.Fix(advice + "give this one its own --instance-variant").
+		FixInFleet(advice + "set instance.variant for this host under the model's per_host")
 }
 
 // finishUnmovable lets running requests finish before a stop, if all servers that would take them over have

@@ -226,12 +226,25 @@ func TestWeights_UnknownOnesHarmNobody(t *testing.T) {
 	})
 }
 
-func TestWeights_MayDifferUnderOneVersion(t *testing.T) {
+func TestWeights_AreComparedWithinAVersion(t *testing.T) {
 	versioned := func(cfg *node.Config) { cfg.Instances[0].Version = &pb.ModelRef{Name: "chat", Version: "v1"} }
 	withWeights(t, versioned, func(c *weighedCluster) {
-		c.restart(c.standbys[0], newWeights)
 		c.expectServers(c.Members...)
-		c.expectNamed()
+		c.restart(c.standbys[0], newWeights)
+		c.expectServers(c.primary, c.standbys[1])
+		c.expectNamed(c.standbys[0])
+	})
+}
+
+func TestWeights_AVariantExcusesOnlyItsOwnServer(t *testing.T) {
+	withWeights(t, nil, func(c *weighedCluster) {
+		c.standbys[0].Stop()
+		c.standbys[0].Config().Instances[0].Variant = "q4"
+		for _, m := range c.standbys {
+			c.restart(m, newWeights)
+		}
+		c.expectServers(c.primary, c.standbys[0])
+		c.expectNamed(c.standbys[1])
 	})
 }
 

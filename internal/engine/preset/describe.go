@@ -24,6 +24,12 @@ type Description struct {
 	Digest string
 	// Blobs then has the digests of its weights' files.
 	Blobs string
+	// Prompt then has its system prompt and its first messages.
+	Prompt string
+	// Template then has its own template, and is empty if the server shows that of the weights' file.
+	Template string
+	// Parameters then has those that shape its answers.
+	Parameters string
 }
 
 // Describer is a Server that says which weights it has.
@@ -89,6 +95,9 @@ func (s *sglang) Describe(ctx context.Context, _ []Description) ([]Description, 
 // ollamaBlob matches a file of weights in a Modelfile, and captures its digest.
 var ollamaBlob = regexp.MustCompile(`(?m)^(?:FROM|ADAPTER) .*sha256[-:]([0-9a-f]{64})$`)
 
+// ollamaHostParameter matches the line of a parameter that fits a model to a host's hardware.
+var ollamaHostParameter = regexp.MustCompile(`^(?:num_(?:ctx|batch|gpu|thread)|main_gpu|low_vram|numa|use_m\w+) `)
+
 // blobsOf returns Description.Blobs for a Modelfile.
 func blobsOf(modelfile string) (blobs string) {
 	for _, match := range ollamaBlob.FindAllStringSubmatch(modelfile, -1) {
@@ -116,8 +125,8 @@ func (s *ollama) Describe(ctx context.Context, earlier []Description) (models []
 
 		known := slices.IndexFunc(earlier, func(old Description) bool { return old.Digest == model.Digest })
 		if known >= 0 {
-			model.Blobs = earlier[known].Blobs
-			model.Facts = earlier[known].Facts
+			model = earlier[known]
+			model.Source = untagged(name)
 		} else if s.show(ctx, name, &model) != nil {
 			continue // the next call asks again
 		}
@@ -141,5 +150,15 @@ func (s *ollama) show(ctx context.Context, name string, model *Description) erro
 	slices.Sort(parameters) // their order is random
 	model.Facts = fmt.Sprintf("%q %q %q %q",
 		shown.Get("template").Str, shown.Get("system").Str, shown.Get("messages").Raw, parameters)
+
+	model.Prompt = shown.Get("system").Str
+	for _, message := range shown.Get("messages").Array() {
+		model.Prompt += fmt.Sprintf("\n%q %q", message.Get("role").Str, message.Get("content").Str)
+	}
+	if template := shown.Get("template").Str; !strings.Contains(template, "{%") {
+		model.Template = template
+	}
+	parameters = slices.DeleteFunc(parameters, ollamaHostParameter.MatchString)
+	model.Parameters = strings.Join(strings.Fields(strings.Join(parameters, " ")), " ")
 	return nil
 }

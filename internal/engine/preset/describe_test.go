@@ -61,4 +61,10 @@ func TestDescribe_OllamaIgnoresItsStoresPath(t *testing.T) {
 		second.Facts != first[0].Facts {
 		t.Errorf("got %+v and %+v", first, second)
 	}
+
+	const want = "temperature 0 top_k 3"
+	smallHost := describe(t, "ollama", store("c", "top_k    3\nnum_gpu    20\ntemperature    0"), nil)[0]
+	if second.Parameters != want || smallHost.Parameters != want {
+		t.Errorf("the parameters are %q and %q, want %q", second.Parameters, smallHost.Parameters, want)
+	}
 }

@@ -11,7 +11,9 @@ import (
 	"hash/crc32"
 	"io"
 	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 )
 
 // Nodes of different releases compare fingerprints. A change to these numbers, or to what is hashed,
@@ -110,6 +112,8 @@ func formatOf(path string) format {
 	switch {
 	case isGGUF(path):
 		return format{"gguf", ggufTensors, tensorSamples}
+	case isSafetensors(path) && strings.HasPrefix(filepath.Base(path), mistralPrefix):
+		return format{"mistral", safetensorsTensors, tensorSamples} // its tensors have other names
 	case isSafetensors(path):
 		return format{"safetensors", safetensorsTensors, tensorSamples}
 	}

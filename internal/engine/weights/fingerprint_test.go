@@ -41,6 +41,11 @@ func safetensorsFile(comment string, parts ...part) []byte {
 }
 
 func ggufFile(comment string, parts ...part) []byte {
+	return ggufWithMetadata(map[string]string{"general.name": comment}, parts...)
+}
+
+// ggufWithMetadata writes the keys in a random order.
+func ggufWithMetadata(metadata map[string]string, parts ...part) []byte {
 	file := []byte(ggufMagic)
 	add := func(values ...any) {
 		for _, value := range values {
@@ -49,10 +54,12 @@ func ggufFile(comment string, parts ...part) []byte {
 	}
 	addText := func(text string) { add(uint64(len(text)), []byte(text)) }
 
-	add(uint32(3), uint64(len(parts)), uint64(1))
-	addText("general.name")
-	add(uint32(ggufString))
-	addText(comment)
+	add(uint32(3), uint64(len(parts)), uint64(len(metadata)))
+	for key, value := range metadata {
+		addText(key)
+		add(uint32(ggufString))
+		addText(value)
+	}
 	var data []byte
 	for _, p := range parts {
 		addText(p.name)
@@ -65,8 +72,14 @@ func ggufFile(comment string, parts ...part) []byte {
 // tree is files by their paths.
 type tree map[string][]byte
 
-// fingerprint returns that of a source, for a server whose home directory has the files.
+// fingerprint returns that of a source.
 func (files tree) fingerprint(t *testing.T, source string, flags ...string) (string, error) {
+	t.Helper()
+	return Fingerprint(t.Context(), files.server(t, flags...).Files(source))
+}
+
+// server returns one whose home directory has the files.
+func (files tree) server(t *testing.T, flags ...string) Server {
 	t.Helper()
 	root := t.TempDir()
 	for name, data := range files {
@@ -78,12 +91,11 @@ func (files tree) fingerprint(t *testing.T, source string, flags ...string) (str
 			t.Fatal(err)
 		}
 	}
-	server := Server{
+	return Server{
 		Command:  flags,
 		Environ:  []string{"HOME=/"},
 		HostPath: func(path string) string { return filepath.Join(root, path) },
 	}
-	return Fingerprint(t.Context(), server.Files(source))
 }
 
 func TestFingerprint(t *testing.T) {
@@ -139,7 +151,8 @@ func TestFingerprint(t *testing.T) {
 			tree{"m-00001-of-00002.gguf": ggufFile("", embedding), "m-00002-of-00002.gguf": ggufFile("", tunedHead, norm)},
 			"/m-00001-of-00002.gguf", nil, ofTunedGGUF,
 		},
-		"no weights": {tree{"app.py": {1}}, "/app.py", nil, ""},
+		"TensorRT's build": {tree{"m.plan": {1}}, "/m.plan", nil, ""},
+		"no weights":       {tree{"app.py": {1}}, "/app.py", nil, ""},
 	} {
 		if got, err := c.files.fingerprint(t, c.source, c.flags...); got != c.want {
 			t.Errorf("%s: got %q, %v, want %q", name, got, err, c.want)

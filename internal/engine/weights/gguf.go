@@ -46,16 +46,21 @@ func isGGUF(path string) bool {
 	return err == nil && string(magic) == ggufMagic
 }
 
-// ggufTensors reads a file's header: the counts, the metadata, and the list of tensors.
-func ggufTensors(file *os.File, size int64) ([]tensor, error) {
-	header := &ggufHeader{in: bufio.NewReaderSize(file, 256<<10)}
+// readGGUFCounts begins to read a file's header. The metadata follows, and then the list of tensors.
+func readGGUFCounts(file *os.File) (header *ggufHeader, tensorCount, valueCount uint64) {
+	header = &ggufHeader{in: bufio.NewReaderSize(file, 256<<10), copyTo: io.Discard}
 	header.skip(uint64(len(ggufMagic)))
-	version := header.number(4)
-	tensorCount := header.number(8)
-	valueCount := header.number(8)
-	if version < 2 || version > 3 || max(tensorCount, valueCount) > maxGGUFEntries {
-		return nil, errMalformed
+	if version := header.number(4); version < 2 || version > 3 {
+		header.err = errMalformed
 	}
+	tensorCount = header.count(8, maxGGUFEntries)
+	valueCount = header.count(8, maxGGUFEntries)
+	return header, tensorCount, valueCount
+}
+
+// ggufTensors reads the list of tensors.
+func ggufTensors(file *os.File, size int64) ([]tensor, error) {
+	header, tensorCount, valueCount := readGGUFCounts(file)
 
 	alignment := int64(ggufAlignment)
 	for range valueCount {
@@ -97,7 +102,9 @@ func ggufTensors(file *os.File, size int64) ([]tensor, error) {
 
 // ggufHeader reads the values of a header. After an error, it reads only zeros.
 type ggufHeader struct {
-	in       *bufio.Reader
+	in *bufio.Reader
+	// copyTo gets all that is read or skipped.
+	copyTo   io.Writer
 	position uint64
 	err      error
 }
@@ -115,14 +122,22 @@ func (h *ggufHeader) advance(size uint64) bool {
 }
 
 func (h *ggufHeader) skip(size uint64) {
-	if h.advance(size) {
-		_, h.err = h.in.Discard(int(size)) //nolint:gosec // at most maxGGUFHeader
+	if !h.advance(size) {
+		return
+	}
+	for left := int(size); left > 0 && h.err == nil; { //nolint:gosec // at most maxGGUFHeader
+		var buffered []byte
+		buffered, h.err = h.in.Peek(min(left, h.in.Size()))
+		_, _ = h.copyTo.Write(buffered)    // it is a hash
+		_, _ = h.in.Discard(len(buffered)) // they are in the buffer
+		left -= len(buffered)
 	}
 }
 
 func (h *ggufHeader) read(into []byte) {
 	if h.advance(uint64(len(into))) {
 		_, h.err = io.ReadFull(h.in, into)
+		_, _ = h.copyTo.Write(into) // it is a hash
 	}
 }
 

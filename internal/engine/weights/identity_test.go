@@ -8,7 +8,7 @@ import (
 )
 
 func TestModel_Differs(t *testing.T) {
-	model := Model{Name: "chat, v1", Files: "gguf:1", Reported: "a"}
+	model := Model{Name: "chat, v1", Version: "m:1", Files: "gguf:1", Reported: "a", Parts: "a=1&b=2"}
 	for name, c := range map[string]struct {
 		other Model
 		want  bool
@@ -18,6 +18,12 @@ func TestModel_Differs(t *testing.T) {
 		"another name, so on purpose": {Model{Name: "chat-q4", Files: "gguf:2", Reported: "b"}, false},
 		"another server release":      {Model{Name: model.Name, Files: "gguf:1", Reported: "b"}, false},
 		"another format":              {Model{Name: model.Name, Files: "bytes:2"}, false},
+		"other files in one version":  {Model{Name: model.Name, Version: "m:1", Files: "gguf:2"}, true},
+		"another version":             {Model{Name: model.Name, Version: "m:2", Files: "gguf:2"}, false},
+		"a variant":                   {Model{Name: model.Name, Variant: "q4, small", Files: "gguf:2"}, false},
+		"another part":                {Model{Name: model.Name, Files: "gguf:1", Parts: "b=3"}, true},
+		"other parts are known":       {Model{Name: model.Name, Files: "gguf:1", Parts: "b=2&c=3"}, false},
+		"a node that knows no parts":  {Decode("chat%2C+v1,gguf:1,a"), false},
 		"only another report":         {Model{Name: model.Name, Reported: "b"}, true},
 	} {
 		if model.Differs(c.other) != c.want || Decode(c.other.Encode()).Differs(model) != c.want {

@@ -21,7 +21,7 @@ import (
 func TestScripts_PassThroughAnyLoginShell(t *testing.T) {
 	for _, script := range []string{
 		asRootScript, inspectScript, installScript, packageScript, reloadScript, removeScript,
-		checkScript, tryPackageScript, undoPackageScript, restartScript, resetScript,
+		checkScript, weightsSizeScript, tryPackageScript, undoPackageScript, restartScript, resetScript,
 	} {
 		// Splitting at the quotes leaves the quoted words at the odd positions.
 		for i, part := range strings.Split(remoteCommand([]string{"sh", "-c", script}), "'") {

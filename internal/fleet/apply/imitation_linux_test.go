@@ -123,6 +123,8 @@ type machine struct {
 	// facts are further lines of inspectScript, and failing those of checkScript.
 	facts   string
 	failing string
+	// weightsSize is what weightsSizeScript finds.
+	weightsSize int
 	// drained keeps the servers stopped, and resumeErr is the result of a resume.
 	drained   bool
 	resumeErr error
@@ -232,6 +234,9 @@ func (s *site) run(ctx context.Context, address string, program []string, stdin 
 		return err
 	case program[2] == tryPackageScript && bytes.HasPrefix(stdin, []byte("v")): // it consists of its version
 		_, err = fmt.Fprintf(stdout, "version hanode %s\n", stdin)
+		return err
+	case program[2] == weightsSizeScript:
+		_, err = fmt.Fprintf(stdout, "size %d\n", m.weightsSize)
 		return err
 	case program[2] == leaderScript:
 		return m.reportQuorum(ctx, stdout)

@@ -75,6 +75,45 @@ func TestPreflight_Weights(t *testing.T) {
 	})
 }
 
+func TestWeightsSizeScript(t *testing.T) {
+	h := newFakeHost(t, map[string]string{
+		"a b/model-1.safetensors": "1", "a b/model-2.safetensors": "22", "a b/optimizer.pt": "333", "m.gguf": "4444",
+	})
+	for path, want := range map[string]string{"a b": "size 1\nsize 2", "m.gguf": "size 4", "missing": ""} {
+		output, err := h.runScript(weightsSizeScript, nil, h.path(path))
+		if err != nil || strings.TrimSpace(output) != want {
+			t.Errorf("%s: got %q, %v, want %q", path, output, err, want)
+		}
+	}
+}
+
+func TestPreflight_AnUpgradeLeavesNoServerWithoutRequests(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t)
+		file := chatFile("v1", "m:v1")
+		must(t, s.apply(t.Context(), file))
+		upgrade := func(file, from string, secondSize int) error {
+			for _, m := range s.machines {
+				m.facts = "version hanode " + from + "\npackaged yes\n"
+				m.weightsSize = 1000
+			}
+			s.machines["10.0.0.2"].weightsSize = secondSize
+			options := s.options(file)
+			options.Packages = []*Package{newPackage("hastate.rpm", []byte("v0.9.1"))}
+			r, err := Inspect(t.Context(), options)
+			r.Close(t.Context())
+			return err
+		}
+
+		const line = "per_host: {10.0.0.2: {instance: {variant: other-10.0.0.2}}}"
+		expectText(t, upgrade(file, "v0.8.0", 600), "10.0.0.2 and 10.0.0.1 have different weights for chat", line)
+		must(t, upgrade(file+"    "+line+"\n", "v0.8.0", 600))
+		must(t, upgrade(file, "v0.8.0", 1001))
+		must(t, upgrade(file, "v0.9.0", 600))
+	})
+}
+
 func TestVirtualAddress_NamesTheFix(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

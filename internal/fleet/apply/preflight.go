@@ -75,6 +75,7 @@ func (r *Run) preflight(ctx context.Context) error {
 		}
 	}
 	r.checkOpenPorts(found)
+	r.checkVariants(ctx, found)
 
 	var errs []error
 	for _, text := range slices.Sorted(maps.Keys(found.fatal)) {

@@ -27,6 +27,7 @@ var (
 	inspectScript     = readScripts("common.sh", "inspect.sh")
 	installScript     = readScripts("common.sh", "install.sh")
 	checkScript       = readScripts("check.sh")
+	weightsSizeScript = readScripts("weights-size.sh")
 	packageScript     = readScripts("common.sh", "package-common.sh", "package.sh")
 	undoPackageScript = readScripts("common.sh", "package-common.sh", "package-undo.sh")
 	tryPackageScript  = readScripts("common.sh", "package-try.sh")

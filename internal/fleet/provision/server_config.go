@@ -25,6 +25,8 @@ type ServerConfig struct {
 	Group  string
 	// Version is NAME:VERSION, or "".
 	Version string
+	// Variant is set if its files differ on purpose from those of the model's other servers.
+	Variant string
 	// Command is empty unless the node starts the server.
 	Command []string
 	// Log is the file that gets the server's output, or "" for the journal.
@@ -51,6 +53,7 @@ type nodeFile struct {
 	Instances []struct {
 		Group   string
 		Version string
+		Variant string
 	}
 	Child struct {
 		Command []string
@@ -104,6 +107,7 @@ func (f Files) ServerConfig(dir string) ServerConfig {
 	case len(file.Instances) > 0:
 		server.Group = cmp.Or(file.Instances[0].Group, hastate.DefaultGroup)
 		server.Version = file.Instances[0].Version
+		server.Variant = file.Instances[0].Variant
 	case server.Head != "":
 		server.Group = cmp.Or(file.Child.Head.Group, hastate.DefaultGroup)
 	default:

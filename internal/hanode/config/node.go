@@ -96,6 +96,7 @@ func NodeConfig(o Options, logTo io.Writer) (node.Config, error) {
 			Address:     in.Address,
 			GRPCAddress: in.GRPC,
 			Version:     modelVersion(in.Version),
+			Variant:     in.Variant,
 			Capacity:    in.Capacity,
 			Weight:      in.Weight,
 			Tags: &pb.InstanceTags{

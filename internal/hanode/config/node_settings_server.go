@@ -202,6 +202,13 @@ var serverSettings = []Setting{
 			"in a group with a desired model.",
 	},
 	{
+		Key:  "instances[].variant",
+		Flag: "instance-variant",
+		Help: "A `NAME`, such as q4, for a server whose files differ on purpose from those of the model's other servers.",
+		Details: "It then shares requests with them. Servers with the same variant, or with none, " +
+			"must still have the same files.",
+	},
+	{
 		Key:  "instances[].tags.priority",
 		Flag: "priority",
 		Help: "Failover priority of the instance. A higher one is preferred.",

@@ -87,6 +87,7 @@ type Instance struct {
 	Fence     string        `yaml:"fence"`
 	Standby   string        `yaml:"standby"`
 	Version   string        `yaml:"version"`
+	Variant   string        `yaml:"variant"`
 	Model     string        `yaml:"model"`
 	Metrics   string        `yaml:"metrics"`
 	CA        string        `yaml:"ca"`

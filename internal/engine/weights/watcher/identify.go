@@ -3,6 +3,7 @@
 package watcher
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -55,21 +56,39 @@ func (w *Watcher) identify(ctx context.Context, mayBeNew bool) {
 		loaded = described[0]
 	}
 
-	next := record{Process: server.id, Source: loaded.Source}
+	next := record{Format: recordFormat, Process: server.id, Source: loaded.Source}
+	keepsWeights := !isNew && server.id != (processID{}) && loaded.Source == last.Source
 	switch {
 	case loaded.Digest != "":
 		next.Identity = ofStore(described)
-	case !isNew && server.id != (processID{}) && loaded.Source == last.Source:
-		return // it keeps the weights that it has loaded
+	case keepsWeights && last.Format == recordFormat:
+		next.Identity = slices.Clone(last.Identity)
 	default:
 		if !mayBeNew && server.id != (processID{}) {
 			server = w.findProcess()
 		}
 		next.Identity = w.ofLoaded(ctx, server, loaded)
+		if keepsWeights {
+			next.Identity = withParts(last.Identity, next.Identity)
+		}
+	}
+	if loaded.Digest == "" && len(next.Identity) == 1 {
+		next.Identity[0].Version = *w.version.Load()
 	}
 	if ctx.Err() == nil {
 		w.store(next)
 	}
+}
+
+// withParts completes an identity in the first format by one that has been taken now. The files may have been
+// replaced in between, so its weights stay.
+func withParts(first, now weights.Identity) weights.Identity {
+	if len(first) != 1 {
+		return now
+	}
+	model := first[0]
+	model.Parts = now.For("").Parts
+	return weights.Identity{model}
 }
 
 // ofStore returns the identity of a server that has a store of models.
@@ -82,6 +101,11 @@ func ofStore(models []preset.Description) (id weights.Identity) {
 		}
 		if model.Blobs != "" {
 			stored.Files = "blobs:" + hash(model.Blobs)
+			parts := map[string]string{"system prompt": model.Prompt, "set of parameters": model.Parameters}
+			if model.Template != "" {
+				parts["template"] = model.Template
+			}
+			stored.Parts = weights.NewParts(parts)
 		}
 		id = append(id, stored)
 	}
@@ -90,19 +114,25 @@ func ofStore(models []preset.Description) (id weights.Identity) {
 
 // ofLoaded returns the identity of a server that has loaded one model.
 func (w *Watcher) ofLoaded(ctx context.Context, server process, loaded preset.Description) weights.Identity {
+	server.Kind = w.cfg.Attach.Kind
 	source, files := server.findFiles(loaded.Source)
+	loadedBy := w.loadedBy(server, source)
 	model := weights.Model{
 		Name:     input.Clean(w.nameOf(server, source), maxName),
 		Reported: hash(loaded.Facts),
 	}
 	if len(files) > 0 {
 		var err error
-		model.Files, err = fingerprint(ctx, server, files, w.loadedBy(server, source))
+		model.Files, err = fingerprint(ctx, server, files, loadedBy)
 		if err != nil {
-			w.cfg.Logger.Info("cannot identify the model server's weights by their files", "error", err)
+			w.cfg.Logger.Warn("cannot identify the model server's weights by their files, "+
+				"so it may share requests with servers that have others", "error", err)
 		}
 	}
-	if source == "" || model.Files == "" && model.Reported == "" {
+	if source != "" && server.reads(loaded.Source) {
+		model.Parts = server.Parts(ctx, source, func(file string) bool { return !changedSince(file, loadedBy) })
+	}
+	if source == "" || model.Files == "" && model.Reported == "" && model.Parts == "" {
 		return nil
 	}
 	return weights.Identity{model}
@@ -132,15 +162,10 @@ func (w *Watcher) nameOf(server process, source string) string {
 // findFiles returns the source of a server's model, and its files if they can be found. reported is the
 // source that the server has named, or empty.
 func (p process) findFiles(reported string) (source string, files []string) {
-	if p.HostPath == nil {
+	if !p.reads(reported) {
 		return reported, nil
 	}
 	if reported != "" {
-		// The process may only forward to a server that has other files under the same path.
-		command := strings.Join(p.Command, " ")
-		if !engineCommand.MatchString(command) && !strings.Contains(command, path.Base(reported)) {
-			return reported, nil
-		}
 		return reported, p.Files(reported)
 	}
 	for _, source := range weights.Sources(p.Command) {
@@ -148,7 +173,17 @@ func (p process) findFiles(reported string) (source string, files []string) {
 			return source, files
 		}
 	}
-	return "", nil
+
+	// A directory of another layout is identified by its parts.
+	return cmp.Or(append([]string{weights.Repository(p.Command)}, weights.ModelPaths(p.Command)...)...), nil
+}
+
+// reads reports whether the process itself reads the source that the server has named, if any. It may only
+// forward to a server that has other files under the same path.
+func (p process) reads(reported string) bool {
+	command := strings.Join(p.Command, " ")
+	isServer := reported == "" || engineCommand.MatchString(command) || strings.Contains(command, path.Base(reported))
+	return p.HostPath != nil && isServer
 }
 
 // loadedBy returns the time after which a change to a source's files has not reached the server. That is
@@ -159,10 +194,11 @@ func (w *Watcher) loadedBy(server process, source string) time.Time {
 		_, command = w.cfg.Launcher.Launched() // a script may download, and then become the server
 	}
 	mustExist := slices.Contains(weights.Paths(command), path.Clean(source))
+	loaded := time.Now()
 	if mustExist || server.started.Before(w.opened) {
-		return server.started
+		loaded = server.started
 	}
-	return time.Now()
+	return w.atStart.correct(loaded, server)
 }
 
 // fingerprint covers a model's files and the server's additions to it, unless they are newer than

@@ -3,6 +3,7 @@
 package watcher
 
 import (
+	"path/filepath"
 	"time"
 
 	"github.com/hastate/hastate/internal/base/sockets"
@@ -18,8 +19,8 @@ type processID struct {
 	Ticks uint64 `json:"ticks"`
 }
 
-// process is a running model server. The zero value is one that this node cannot see: it is on another
-// host, or belongs to another user.
+// process is a running model server. The zero value is one that this node cannot see and has not
+// started: it is on another host, or belongs to another user.
 type process struct {
 	weights.Server
 	id      processID
@@ -30,13 +31,31 @@ func (w *Watcher) findProcess() process {
 	if sockets.Substituted() {
 		return process{} // the kernel's ports are not those of the in-memory network
 	}
-	if w.cfg.Launcher != nil {
-		pid, command := w.cfg.Launcher.Launched()
-		if run, _ := container.Parse(command); run != nil {
-			return inContainer(pid, run)
-		}
+	if w.cfg.Launcher == nil {
+		return listenerAt(w.cfg.Address)
 	}
-	return listenerAt(w.cfg.Address)
+	keeper, command := w.cfg.Launcher.Launched()
+	if run, _ := container.Parse(command); run != nil {
+		return inContainer(keeper, run)
+	}
+	if server := listenerAt(w.cfg.Address); server.id != (processID{}) {
+		return server
+	}
+	return asLaunched(keeper, command)
+}
+
+// asLaunched returns a server whose process this node cannot look into, such as one of another user. Its
+// keeper stands in, and only the absolute paths in its command are known.
+func asLaunched(keeper int, command []string) process {
+	server := processOf(keeper)
+	hostPath := func(path string) string {
+		if !filepath.IsAbs(path) {
+			return ""
+		}
+		return path
+	}
+	server.Server = weights.Server{Command: command, HostPath: hostPath}
+	return server
 }
 
 // inContainer returns the server that a command runs. Its own process belongs to the runtime, so the one

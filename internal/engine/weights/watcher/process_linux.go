@@ -108,6 +108,15 @@ func viewOf(proc procfs.Proc) weights.Server {
 	return weights.Server{Command: command, Environ: environ, HostPath: hostPath}
 }
 
+// changeTime returns the time of the last status change of a file or of the link to it, or zero.
+func changeTime(path string) time.Time {
+	var file, link unix.Stat_t
+	if unix.Stat(path, &file) != nil || unix.Lstat(path, &link) != nil {
+		return time.Time{}
+	}
+	return time.Unix(0, max(file.Ctim.Nano(), link.Ctim.Nano()))
+}
+
 // changedSince reports whether a path may lead to other content than it did at a time. It goes by the
 // times of the last status change, which a copy cannot preserve.
 func changedSince(path string, since time.Time) bool {

@@ -14,4 +14,6 @@ func listenerAt(string) process { return process{} }
 
 func (processID) isRunning() bool { return false }
 
+func changeTime(string) time.Time { return time.Time{} }
+
 func changedSince(string, time.Time) bool { return true }

@@ -12,8 +12,12 @@ import (
 	"github.com/hastate/hastate/internal/engine/weights"
 )
 
+// recordFormat is 2 since an identity has parts. The first format has no number.
+const recordFormat = 2
+
 // record is the content of Config.File. If that is missing or damaged, the server is identified again.
 type record struct {
+	Format int `json:"format,omitempty"`
 	// Process is zero if it was not found.
 	Process processID `json:"process"`
 	// Source is the one that the server has reported, or empty.
@@ -80,10 +84,14 @@ func (w *Watcher) publish() {
 	if edit := current.Names.Edit; edit != "" && len(id) == 1 && edit == w.cfg.Edit() {
 		id[0].Name = current.Names.Former
 	}
+	for i := range id {
+		id[i].Variant = w.cfg.Variant
+	}
 	if !slices.Equal(id, w.published) {
 		w.published = id
 		for _, model := range id {
-			w.cfg.Logger.Info("identified the model server's weights", "name", model.Name, "fingerprint", model.Files)
+			w.cfg.Logger.Info("identified the model server's weights",
+				"name", model.Name, "fingerprint", model.Files, "parts", model.Parts)
 		}
 		w.cfg.OnChange(id)
 	}

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/engine/preset"
 	"github.com/hastate/hastate/internal/engine/weights"
@@ -36,6 +37,8 @@ type Config struct {
 	Attach adapter.Config
 	// Address is the host:port on which it takes requests.
 	Address string
+	// Variant is that of its models.
+	Variant string
 	// Launcher is nil unless this node starts it.
 	Launcher Launcher
 	// File keeps the result.
@@ -60,7 +63,11 @@ type Watcher struct {
 	// up is set while the server has its weights.
 	up   atomic.Bool
 	last atomic.Pointer[record]
-	// described is the server's last description. Only Run uses it and the next field.
+	// version is the NAME:VERSION, or "", that the server had when it was last up.
+	version atomic.Pointer[string]
+	// atStart is what was seen when the server last started. Only Run uses it and the next fields.
+	atStart sighting
+	// described is the server's last description.
 	described []preset.Description
 	// published is the last argument of Config.OnChange.
 	published weights.Identity
@@ -70,6 +77,7 @@ type Watcher struct {
 func New(in adapter.Instance, cfg Config) *Watcher {
 	w := &Watcher{Instance: in, cfg: cfg, opened: time.Now(), patience: patience, requests: make(chan chan struct{}, 1)}
 	w.last.Store(new(readRecord(cfg.File)))
+	w.version.Store(new(""))
 	w.publish()
 	return w
 }
@@ -78,6 +86,11 @@ func New(in adapter.Instance, cfg Config) *Watcher {
 func (w *Watcher) Watch(ctx context.Context, report func(adapter.Status)) error {
 	return w.Instance.Watch(ctx, func(status adapter.Status) {
 		up := hasWeights(status)
+		relabeled := false
+		if up {
+			version := versionOf(status.Model)
+			relabeled = *w.version.Swap(&version) != version
+		}
 		wasUp := w.up.Swap(up)
 
 		// A process that is known tells of a restart, even of one between two health checks.
@@ -87,9 +100,18 @@ func (w *Watcher) Watch(ctx context.Context, report func(adapter.Status)) error 
 		}
 		if up && mayBeNew {
 			w.awaitIdentity(ctx)
+		} else if relabeled {
+			w.request()
 		}
 		report(status)
 	})
+}
+
+func versionOf(model *pb.ModelRef) string {
+	if model.GetVersion() == "" {
+		return ""
+	}
+	return input.Clean(model.GetName()+":"+model.GetVersion(), maxName)
 }
 
 func hasWeights(status adapter.Status) bool {
@@ -98,13 +120,21 @@ func hasWeights(status adapter.Status) bool {
 	return hasModel && !status.Stopped
 }
 
-// awaitIdentity has Run identify the server. It does not wait while an earlier request is pending, as
-// on a disk that hangs.
-func (w *Watcher) awaitIdentity(ctx context.Context) {
+// request has Run identify the server, and returns a channel that is then closed. It returns nil while an
+// earlier request is pending, as on a disk that hangs.
+func (w *Watcher) request() <-chan struct{} {
 	done := make(chan struct{})
 	select {
 	case w.requests <- done:
+		return done
 	default:
+		return nil
+	}
+}
+
+func (w *Watcher) awaitIdentity(ctx context.Context) {
+	done := w.request()
+	if done == nil {
 		return
 	}
 	select {
@@ -118,8 +148,12 @@ func (w *Watcher) awaitIdentity(ctx context.Context) {
 func (w *Watcher) Run(ctx context.Context) error {
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
+	starts := time.NewTicker(sightingInterval)
+	defer starts.Stop()
 	for {
 		select {
+		case <-starts.C:
+			w.noteStart()
 		case <-ctx.Done():
 			return nil
 		case done := <-w.requests:

@@ -4,6 +4,7 @@ package watcher
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"log/slog"
 	"net"
@@ -16,6 +17,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/engine/preset"
 	"github.com/hastate/hastate/internal/engine/weights"
 	"github.com/hastate/hastate/internal/testutil/gguf"
 	"github.com/hastate/hastate/internal/testutil/wait"
@@ -23,10 +25,13 @@ import (
 )
 
 // readyServer reports once that it is ready.
-type readyServer struct{ adapter.Instance }
+type readyServer struct {
+	adapter.Instance
+	model *pb.ModelRef
+}
 
-func (readyServer) Watch(_ context.Context, report func(adapter.Status)) error {
-	report(adapter.Status{State: pb.InstanceState_INSTANCE_STATE_READY})
+func (s readyServer) Watch(_ context.Context, report func(adapter.Status)) error {
+	report(adapter.Status{State: pb.InstanceState_INSTANCE_STATE_READY, Model: s.model})
 	return nil
 }
 
@@ -37,6 +42,7 @@ type host struct {
 	cfg    Config
 	server *exec.Cmd
 	edit   string
+	model  *pb.ModelRef
 }
 
 func newHost(t *testing.T) *host {
@@ -102,7 +108,7 @@ func (h *host) stop() {
 func (h *host) identify() weights.Model {
 	var id weights.Identity
 	h.cfg.OnChange = func(next weights.Identity) { id = next }
-	w := New(readyServer{}, h.cfg)
+	w := New(readyServer{model: h.model}, h.cfg)
 	w.patience = time.Minute
 	ctx, cancel := context.WithCancel(h.t.Context())
 	var running sync.WaitGroup
@@ -223,5 +229,108 @@ func TestWatcher_FindsAContainersFiles(t *testing.T) {
 	h.cfg.Launcher = launched{h.server.Process.Pid, command}
 	if got := h.identify(); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
+	}
+}
+
+func TestWatcher_FindsTheFilesOfAServerThatItCannotSee(t *testing.T) {
+	h := newHost(t)
+	h.write("chat.gguf", 1)
+	h.start("chat.gguf")
+	want := h.identify()
+
+	h.start("none")
+	h.cfg.Address = "127.0.0.1:1"
+	h.cfg.Launcher = launched{h.server.Process.Pid, []string{"server", "-m", h.path("chat.gguf")}}
+	if got := h.identify(); got != want {
+		t.Errorf("got %+v, want %+v", got, want)
+	}
+}
+
+// A rollout is an edit, during which new weights keep the old name.
+func TestWatcher_ComparesOnlyWithinAVersion(t *testing.T) {
+	h := newHost(t)
+	identify := func(version string, seed uint64) weights.Model {
+		h.write(version+".gguf", seed)
+		h.start(version + ".gguf")
+		h.model = &pb.ModelRef{Name: "chat", Version: version}
+		return h.identify()
+	}
+	old := identify("v1", 1)
+	h.edit = "2-abc"
+	next := identify("v2", 2)
+	if next.Differs(old) {
+		t.Errorf("in a rollout, %+v counts as %+v", next, old)
+	}
+	if wrong := identify("v2", 3); !wrong.Differs(next) {
+		t.Errorf("%+v counts as equal to %+v", wrong, next)
+	}
+}
+
+func TestWatcher_CompletesTheFirstFormat(t *testing.T) {
+	for _, replaced := range []bool{false, true} {
+		h := newHost(t)
+		h.write("chat.gguf", 1)
+		h.start("chat.gguf")
+		want := h.identify()
+
+		first := readRecord(h.cfg.File)
+		first.Format = 0
+		first.Identity[0].Parts = ""
+		data, err := json.Marshal(first)
+		h.check(errors.Join(err, os.WriteFile(h.cfg.File, data, 0o600)))
+		if replaced {
+			h.write("chat.gguf", 2)
+			want.Parts = ""
+		}
+
+		h.cfg.OnChange = func(weights.Identity) {}
+		w := New(readyServer{}, h.cfg)
+		const mayBeNew = false
+		w.identify(t.Context(), mayBeNew)
+		if got := w.published.For(""); got != want || (got.Parts == "") != replaced {
+			t.Errorf("replaced %t: got %+v, want %+v", replaced, got, want)
+		}
+	}
+}
+
+func TestWatcher_AllowsForAFileServersClock(t *testing.T) {
+	h := newHost(t)
+	h.write("chat.gguf", 1)
+	file := h.path("chat.gguf")
+	h.cfg.OnChange = func(weights.Identity) {}
+	h.cfg.Launcher = launched{os.Getpid(), []string{"server", "-m", file}}
+	w := New(readyServer{}, h.cfg)
+	w.noteStart()
+
+	// This host's clock is an hour behind the files'.
+	w.atStart.at = w.atStart.at.Add(-time.Hour)
+	server := process{started: w.atStart.at}
+	if got := w.loadedBy(server, file); !got.Equal(changeTime(file)) {
+		t.Errorf("the server has loaded what was there at %v, want %v", got, changeTime(file))
+	}
+
+	// A reading long after the start says nothing about it.
+	server.started = server.started.Add(-time.Minute)
+	if got := w.loadedBy(server, file); !got.Equal(server.started) {
+		t.Errorf("the server has loaded what was there at %v, want %v", got, server.started)
+	}
+}
+
+func TestOfStore_ComparesWhatAModelfileAdds(t *testing.T) {
+	model := preset.Description{Source: "chat", Digest: "d", Blobs: "b", Template: "t"}
+	for name, c := range map[string]struct {
+		edit func(*preset.Description)
+		want bool
+	}{
+		"another prompt":             {func(d *preset.Description) { d.Prompt = "Be brief." }, true},
+		"another template":           {func(d *preset.Description) { d.Template = "u" }, true},
+		"other parameters":           {func(d *preset.Description) { d.Parameters = "top_k 3" }, true},
+		"a release shows the file's": {func(d *preset.Description) { d.Template = "" }, false},
+	} {
+		other := model
+		c.edit(&other)
+		if id := ofStore([]preset.Description{model, other}); id[0].Differs(id[1]) != c.want {
+			t.Errorf("%s: want %t", name, c.want)
+		}
 	}
 }
