@@ -114,11 +114,14 @@ func (n *Node) weightsProblems() (problems []problem.Problem) {
 		}
 
 		// The primary has precedence, and then the pool's order.
-		for _, other := range append([]string{weights.Primary}, groups.members(in.Group)...) {
+		order := append([]string{weights.Primary}, groups.members(in.Group)...)
+		for _, other := range order {
 			if other == self {
 				break
 			}
 			names := weights.Servers[self].Differences(weights.Servers[other])
+			otherLoses := func(name string) bool { return !slices.Contains(weights.Agreeing(order, name), other) }
+			names = slices.DeleteFunc(names, otherLoses)
 			if len(names) == 0 {
 				continue
 			}
