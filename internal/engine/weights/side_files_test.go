@@ -36,28 +36,50 @@ var (
 
 	// modelFiles has a model at /m, another as /m.gguf, and the files that flags can add to them.
 	modelFiles = tree{}.with(
-		"m/model.safetensors", baseWeights,
-		"m/config.json", `{"rope_theta": 10000, "dtype": "bfloat16", "limit": [0, Infinity], "transformers_version": "5"}`,
-		"m/generation_config.json", `{"temperature": 0.6}`,
-		"m/tokenizer.json", `{"model": {"vocab": {"a": 0, "é": 1}, "merges": ["a b", "b c"]}}`,
-		"m/tokenizer_config.json", `{"eos_token": "a"}`,
-		"m/chat_template.jinja", "{{ one }}\n{{ two }}",
-		"m/preprocessor_config.json", `{"size": 224}`,
-		"m/modeling_own.py", "x = 1",
-		"m/modules.json", `[{"path": ""}, {"path": "1_Pooling"}, {"path": "2_Dense"}]`,
-		"m/1_Pooling/config.json", `{"mean": true}`,
-		"m/2_Dense/model.safetensors", baseWeights,
-		"sql/adapter_model.safetensors", baseWeights,
-		"sql/adapter_config.json", `{"lora_alpha": 16, "target_modules": ["q", "k"]}`,
-		"words/tokenizer.model", "\x00\x01",
-		"tools.jinja", "{{ tools }}",
-		"serve.yaml", "chat_template: /tools.jinja\nport: 1",
-		"m.gguf", editedGGUF("general.url"),
-		"style.gguf", string(gguf.Tiny(1)),
-		"m.onnx", "graph",
-		"m.onnx.data", "tensors",
-		"repository/score/1/model.onnx", "graph",
-		"repository/score/config.pbtxt", "gpus: [0]",
+		"m/model.safetensors",
+		baseWeights,
+		"m/config.json",
+		`{"rope_theta": 10000, "dtype": "bfloat16", "limit": [0, Infinity], "transformers_version": "5"}`,
+		"m/generation_config.json",
+		`{"temperature": 0.6}`,
+		"m/tokenizer.json",
+		`{"model": {"vocab": {"a": 0, "é": 1}, "merges": ["a b", "b c"]}}`,
+		"m/tokenizer_config.json",
+		`{"eos_token": "a"}`,
+		"m/chat_template.jinja",
+		"{{ one }}\n{{ two }}",
+		"m/preprocessor_config.json",
+		`{"size": 224}`,
+		"m/modeling_own.py",
+		"x = 1",
+		"m/modules.json",
+		`[{"path": ""}, {"path": "1_Pooling"}, {"path": "2_Dense"}]`,
+		"m/1_Pooling/config.json",
+		`{"mean": true}`,
+		"m/2_Dense/model.safetensors",
+		baseWeights,
+		"sql/adapter_model.safetensors",
+		baseWeights,
+		"sql/adapter_config.json",
+		`{"lora_alpha": 16, "target_modules": ["q", "k"]}`,
+		"words/tokenizer.model",
+		"\x00\x01",
+		"tools.jinja",
+		"{{ tools }}",
+		"serve.yaml",
+		"chat_template: /tools.jinja\nport: 1",
+		"m.gguf",
+		editedGGUF("general.url"),
+		"style.gguf",
+		string(gguf.Tiny(1)),
+		"m.onnx",
+		"graph",
+		"m.onnx.data",
+		"tensors",
+		"repository/score/1/model.onnx",
+		"graph",
+		"repository/score/config.pbtxt",
+		"gpus: [0]",
 	)
 )
 
@@ -109,7 +131,14 @@ func TestParts_FindWhatChangesAnswers(t *testing.T) {
 		model := modelFiles.model(t, c.command)
 		other := Decode(modelFiles.with(c.file, c.content).model(t, c.command).Encode())
 		if !model.Differs(other) || model.Difference(other) != `another "`+c.want+`"` {
-			t.Errorf("%s, with %.40q in %s: got %s, want %s", c.command, c.content, c.file, model.Difference(other), c.want)
+			t.Errorf(
+				"%s, with %.40q in %s: got %s, want %s",
+				c.command,
+				c.content,
+				c.file,
+				model.Difference(other),
+				c.want,
+			)
 		}
 	}
 }
@@ -194,7 +223,12 @@ func TestFiles_AreThoseThatVLLMLoads(t *testing.T) {
 		t.Error("two layouts of one model differ")
 	}
 
-	unlisted := tree{}.with("m/part-1.safetensors", baseWeights, "m/part-2.safetensors", string(safetensorsFile("", norm)))
+	unlisted := tree{}.with(
+		"m/part-1.safetensors",
+		baseWeights,
+		"m/part-2.safetensors",
+		string(safetensorsFile("", norm)),
+	)
 	tuned := unlisted.with("m/part-1.safetensors", tunedWeights).model(t, "/m")
 	if tuned.Files == "" || !tuned.Differs(unlisted.model(t, "/m")) {
 		t.Errorf("without an index, a fine-tune is %+v", tuned)

@@ -58,10 +58,15 @@ func (r *Run) checkVariants(ctx context.Context, found *findings) {
 			case !known:
 				first[model] = weighed{h.Address, size}
 			case min(size, other.size) < (1-sizeTolerance)*max(size, other.size):
-				found.add(true, "%s and %s have different weights for %s, so after the upgrade only one of them would serve: "+
-					"give both the same files and run 'hactl restart %[3]s', or if they differ on purpose, "+
-					"add \"per_host: {%[1]s: {instance: {variant: other-%[1]s}}}\" to that model",
-					h.Address, other.address, model.group)
+				found.add(
+					true,
+					"%s and %s have different weights for %s, so after the upgrade only one of them would serve: "+
+						"give both the same files and run 'hactl restart %[3]s', or if they differ on purpose, "+
+						"add \"per_host: {%[1]s: {instance: {variant: other-%[1]s}}}\" to that model",
+					h.Address,
+					other.address,
+					model.group,
+				)
 			}
 		}
 	}
