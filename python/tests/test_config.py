@@ -100,6 +100,16 @@ def test_precedence(config_file, monkeypatch):
     assert resolve("b:7001", "prod", None, False) == Target(("b:7001",), PROD.tls)
 
 
+def test_own_settings_come_before_those_of_the_node(config_file, monkeypatch):
+    monkeypatch.setenv("HASTATE_ENDPOINTS", "localhost:9")
+    assert resolve(None, None, None, False) == Target(("localhost:9",))
+    assert resolve(None, None, PROD.tls, False) == Target(("localhost:9",), PROD.tls)
+    config_file.write_text(PLAIN)
+    assert resolve(None, None, None, False) == PROD
+    monkeypatch.setenv("HACTL_ENDPOINTS", "localhost:1")
+    assert resolve(None, None, None, False) == Target(("localhost:1",))
+
+
 @pytest.mark.parametrize(
     ("endpoints", "message"),
     [("192.0.2.1:7001", "plaintext"), ("http://a:7001", "not host:port"), ("a", "not host:port"), ([], "empty")],

@@ -111,14 +111,15 @@ def own_node() -> Target | None:
 def resolve(endpoints: str | Sequence[str] | None, context: str | None, tls: TLS | None, plaintext: bool) -> Target:
     if endpoints is None and not context:
         endpoints = os.environ.get("HACTL_ENDPOINTS") or None
-        if not (endpoints or os.environ.get("HACTL_CONFIG")) and (node := own_node()):
-            return Target((), tls, plaintext).over(node)
+    node = own_node() if endpoints is None and not context else None
     target = Target(_split([endpoints] if isinstance(endpoints, str) else endpoints or ()), tls, plaintext)
     if endpoints is not None and not target.endpoints:  # the default endpoint may be another cluster
         raise InvalidArgument("the list of endpoints is empty: give the host:port of at least one node")
     directory = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
     path = Path(os.environ.get("HACTL_CONFIG") or Path(directory, "hactl", "config.yaml"))
-    current, contexts = _load(path, required=bool(context) or not target.endpoints)
+    current, contexts = _load(path, required=bool(context) or not (target.endpoints or node))
+    if node and not current:  # all of the program's own settings come before those that it inherits
+        return target.over(node)
     if name := context or current:
         if name not in contexts:
             raise InvalidArgument(f"context {name!r} is not in {path}: see hactl context list")
