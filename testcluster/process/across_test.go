@@ -56,6 +56,7 @@ models:
   big:
     preset: vllm
     command: %s serve %s --port %s
+    trusted_network: true
     across: [[%[1]s, %[2]s]]
     env: {SETTING: first, OLD: "1"}
     node: {child: {crashes: 100}}

@@ -139,6 +139,7 @@ models:
   big:
     preset: %s
     command: %s %s
+    trusted_network: true
     across: [[10.0.0.1, 10.0.0.2]]
     env: {%s}
 EOF`, r.name, r.command, r.flags, env))

@@ -35,6 +35,7 @@ models:
     command: /opt/vllm serve /srv/v1
     version: "m:v1"
     env: {SETTING: "0"}
+    trusted_network: true
     across: [[10.0.0.1, 10.0.0.2], [10.0.0.4, 10.0.0.5]]
     stall: {prefill: 20s}
     node: {child: {crashes: 1000, window: 10s}}

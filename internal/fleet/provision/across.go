@@ -283,6 +283,19 @@ func (s *server) flagValue(flag string) string {
 // rankSign matches what only a rank of a server across hosts has in its line.
 var rankSign = regexp.MustCompile(`--nnodes[= ](?:[2-9]|1\d)|--node[-_]rank[= ][1-9]|\{(?:ranks?|head|head_port)\}`)
 
+// checkRankPorts refuses a rank unless the file says that nobody else can reach its ports. hastate
+// cannot close them: a rank chooses them at each start, and shares its unit with its node, which any
+// operator and application gate must reach.
+func (s *server) checkRankPorts() error {
+	isRank := s.rank != nil || rankSign.MatchString(s.line())
+	if !isRank || s.TrustedNetwork {
+		return nil
+	}
+	return s.commandAt.errorf("its ranks open ports without authentication, so whoever reaches them can run code " +
+		"on their hosts: have a firewall close all ports but hastate's and ssh to other machines, " +
+		`then add "trusted_network: true" to the model`)
+}
+
 // vllmRankSign matches more of that, which means something else to other programs.
 var vllmRankSign = regexp.MustCompile(`--headless\b| -n [2-9] | -r [1-9]\b`)
 

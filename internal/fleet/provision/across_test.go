@@ -19,7 +19,7 @@ const (
 func planAcross(t *testing.T, keys string) (*Plan, error) {
 	t.Helper()
 	dir := memdir.New(t)
-	put(t, dir, FleetFile, acrossHead+"  default: {"+keys+"}\n")
+	put(t, dir, FleetFile, acrossHead+"  default: {trusted_network: true, "+keys+"}\n")
 	return NewPlan(Request{Dir: dir})
 }
 
@@ -134,6 +134,25 @@ func TestAcross_ErrorsAndWarnings(t *testing.T) {
 			expect(t, err.Error(), c[1])
 		} else {
 			expect(t, strings.Join(p.Warnings, "\n"), c[1])
+		}
+	}
+}
+
+func TestAcross_NeedsATrustedNetwork(t *testing.T) {
+	for keys, refused := range map[string]bool{
+		vllmRanks + twoSets:                                                true,
+		vllmRanks + "allow_exposed: true, " + twoSets:                      true,
+		vllmRanks + "trusted_network: false, " + twoSets:                   true,
+		vllmRanks + "trusted_network: true, " + twoSets:                    false,
+		"stateless: /run, command: '/opt/serve {port} {rank}', " + twoSets: true,
+		"preset: vllm, command: /opt/vllm serve m --nnodes 2":              true,
+		"preset: vllm, command: /opt/vllm serve m -tp 2":                   false,
+	} {
+		dir := memdir.New(t)
+		put(t, dir, FleetFile, acrossHead+"  default: {"+keys+"}\n")
+		_, err := NewPlan(Request{Dir: dir})
+		if (err != nil) != refused || refused && !strings.Contains(err.Error(), `add "trusted_network: true"`) {
+			t.Errorf("%s: %v", keys, err)
 		}
 	}
 }

@@ -43,6 +43,7 @@ type Model struct {
 	SinglePrimary  bool                 `yaml:"single_primary,omitempty"`
 	StoreResponses bool                 `yaml:"store_responses,omitempty"`
 	AllowExposed   bool                 `yaml:"allow_exposed,omitempty"`
+	TrustedNetwork bool                 `yaml:"trusted_network,omitempty"`
 	Verbatim       bool                 `yaml:"verbatim,omitempty"`
 	Stall          Stall                `yaml:"stall,flow,omitempty"`
 	Gate           block                `yaml:"gate,omitempty"`

@@ -58,7 +58,7 @@ func TestParallel_SettingsAndWarnings(t *testing.T) {
 
 func TestParallel_AnUpgradeRestartsNoServer(t *testing.T) {
 	dir := memdir.New(t)
-	file := acrossHead + "  default: {" + vllmContainer + "-dp 2, " + twoSets + "}\n"
+	file := acrossHead + "  default: {trusted_network: true, " + vllmContainer + "-dp 2, " + twoSets + "}\n"
 	apply(t, dir, file)
 	expect(t, commandsAndWarnings(NewPlan(Request{Dir: dir})), "--shm-size 16g vllm/", "rpc-port")
 

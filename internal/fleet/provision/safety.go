@@ -16,6 +16,7 @@ func (p *Plan) checkSafety() error {
 		for _, s := range host.servers {
 			if err := cmp.Or(
 				s.checkExposure(),
+				s.checkRankPorts(),
 				p.checkNewBinding(host, s),
 				s.checkAbortCounters(),
 				s.checkWeightsDaemon(),

@@ -31,8 +31,9 @@ func testAcrossHosts(t *testing.T, release string) {
 	before := essentials(t, dir)
 	variables := readFile(t, dir, head, "node.env")
 
-	// The changelog's step for a model that stores sessions.
+	// The changelog's steps for a model that stores sessions, and for ranks.
 	file := readFile(t, dir, provision.FleetFile) + "backup_to: none\n"
+	file = strings.Replace(file, "    across:", "    trusted_network: true\n    across:", 1)
 	must(t, os.WriteFile(filepath.Join(dir, provision.FleetFile), []byte(file), 0o600))
 
 	plan := rewrite(t, dir)

@@ -29,10 +29,14 @@ func runWithUpgradeSteps(t *testing.T, run runFunc, args []string) (code int, st
 			t.Setenv("HANODE_GATE_OPEN", "true")
 		case strings.Contains(stderr, `"unencrypted: true"`):
 			t.Setenv("HANODE_BACKUP_UNENCRYPTED", "true")
+		case strings.Contains(stderr, "add 'HASTATE_TLS_CERT='"):
+			t.Setenv("HASTATE_TLS_CERT", "")
 		case strings.Contains(stderr, "add --allow-exposed-server"):
 			args = slices.Insert(args, 1, "--allow-exposed-server")
 		case strings.Contains(stderr, `"allow_exposed: true"`):
-			editRefusedFile(t, stderr, allowExposed)
+			editRefusedFile(t, stderr, addModelKey("allow_exposed: true"))
+		case strings.Contains(stderr, `"trusted_network: true"`):
+			editRefusedFile(t, stderr, addModelKey("trusted_network: true"))
 		case strings.Contains(stderr, `"backup_to: none"`):
 			editRefusedFile(t, stderr, func(lines []string, _ int) []string { return append(lines, "backup_to: none") })
 		case strings.Contains(stderr, "the server's command: {gpu} needs gpus"):
@@ -59,15 +63,18 @@ func moveFlagsToFile(t *testing.T, args []string, key string) []string {
 	return []string{"init", "--dir", flag("--dir")}
 }
 
-// allowExposed adds the key before the command in a line, whose mapping may have either style.
-func allowExposed(lines []string, at int) []string {
-	before, command, _ := strings.Cut(lines[at], "command:")
-	separator := ", "
-	if strings.TrimSpace(before) == "" {
-		separator = "\n" + before
+// addModelKey returns an edit that adds a key before the command in a line, whose mapping may have
+// either style.
+func addModelKey(key string) func(lines []string, at int) []string {
+	return func(lines []string, at int) []string {
+		before, command, _ := strings.Cut(lines[at], "command:")
+		separator := ", "
+		if strings.TrimSpace(before) == "" {
+			separator = "\n" + before
+		}
+		lines[at] = before + key + separator + "command:" + command
+		return lines
 	}
-	lines[at] = before + "allow_exposed: true" + separator + "command:" + command
-	return lines
 }
 
 var refusedLine = regexp.MustCompile(`(\S*fleet\.yaml): line (\d+):`)
