@@ -94,7 +94,10 @@ func newServer(o config.Options, cfg *node.Config) (*server, error) {
 		in.Attach.Standby = cmp.Or(in.Attach.Standby, adapter.StandbyCold)
 	}
 	version := in.Version
-	briefing, copies := brief(o, *in)
+	briefing, copies, err := brief(o, *in)
+	if err != nil {
+		return nil, err
+	}
 	if child.TakesModel(c.Command) {
 		if version == nil {
 			return nil, fmt.Errorf("the command has one of %s: "+
@@ -181,10 +184,13 @@ func openServer(o config.Options, log *slog.Logger, cfg child.Config) (*server, 
 	cfg.StopTimeout = c.StopTimeout
 	cfg.SpareGPUs = c.SpareGPUs
 	cfg.RankHosts = rankHosts(o)
-	cfg.Withheld = o.SecretVariables()
+	cfg.Confinement = confinementOf(o)
+	cfg.Withheld = withheldVariables(o, cfg.Confinement)
 	cfg.Check = s.check
 	cfg.Output = child.Lines(s.output, prefix)
 	cfg.Logger = log
+	s.check.Confine(cfg.Confinement)
+	warnOfReadableKey(o, cfg.Confinement, log)
 	if os.Getenv(provision.WeightsDaemonVariable) != "" {
 		cfg.Daemon = mark
 	}

@@ -144,7 +144,7 @@ func newRoot() *cobra.Command {
 	)
 	root.AddCommand(
 		newAppGateCommand(), newReloadCommand(), newDemoCommand(), newTextserverCommand(), newConfigCommand(),
-		newMigrateLogCommand(), newCopyCommand(), newVersionCommand(),
+		newMigrateLogCommand(), newCopyCommand(), newVersionCommand(), newConfineCommand(),
 	)
 	return root
 }

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/security/confine"
 )
 
 const (
@@ -44,7 +45,8 @@ func (p *Process) ListenControl() (net.Listener, error) {
 	return p.Listen("control", "unix", address(p.PID()))
 }
 
-// Serve passes the requests of root and of this process's user to handle, until l is closed.
+// Serve passes the requests of root and of this process's user to handle, until l is closed. It
+// refuses a confined model server, which could otherwise reload the node with variables of its choice.
 // Each needs one call of respond, which may come later.
 func Serve[Request, Response any](l net.Listener, handle func(req Request, respond func(Response))) {
 	for {
@@ -58,10 +60,7 @@ func Serve[Request, Response any](l net.Listener, handle func(req Request, respo
 		}
 		var req Request
 		_ = conn.SetReadDeadline(time.Now().Add(ioTimeout))
-		c := credentials(conn)
-		if c == nil ||
-			c.Uid != 0 && int(c.Uid) != os.Geteuid() ||
-			json.NewDecoder(io.LimitReader(conn, maxRequestBytes)).Decode(&req) != nil {
+		if !isOperator(conn) || json.NewDecoder(io.LimitReader(conn, maxRequestBytes)).Decode(&req) != nil {
 			_ = conn.Close()
 			continue
 		}
@@ -96,6 +95,18 @@ func Call(ctx context.Context, pid int, request, response any) error {
 		return fmt.Errorf("process %d closed the connection: it has stopped, or belongs to another user", pid)
 	}
 	return nil
+}
+
+// isOperator reports whether the other end of a connection may control this process.
+func isOperator(conn net.Conn) bool {
+	peer := credentials(conn)
+	raw, err := conn.(*net.UnixConn).SyscallConn()
+	if err != nil || peer == nil || peer.Uid != 0 && int(peer.Uid) != os.Geteuid() {
+		return false
+	}
+	confined := true
+	_ = raw.Control(func(fd uintptr) { confined = confine.MayBeConfined(int(fd), int(peer.Pid)) })
+	return !confined
 }
 
 // credentials identifies the other end of a connection, or is nil.

@@ -24,7 +24,11 @@ import (
 // manifests are the rendered objects by KIND/NAME.
 type manifests map[string]any
 
-const withKeys = "service.apiKeysSecretName=api-keys"
+const (
+	withKeys = "service.apiKeysSecretName=api-keys"
+	stateful = "server.image=a,server.command={app},server.instance.kind=grpc,server.instance.group=notes," +
+		"server.instance.target=127.0.0.1:9101,server.instance.address=127.0.0.1:8000"
+)
 
 func render(t *testing.T, flags string) manifests {
 	t.Helper()
@@ -228,6 +232,10 @@ func TestChart_Values(t *testing.T) {
 			pod + "volumes.3.secret.secretName":   "web",
 			"Certificate/llm-app-gate kind":       absent,
 		}},
+		"a stateful server's certificate": {"--set tls.mode=certManager," + stateful, map[string]any{
+			"Certificate/llm-server spec.secretName": "llm-server",
+			"Certificate/llm-server spec.uris":       "[hastate://role/app hastate://group/notes]",
+		}},
 		"a sidecar's certificate": {"--set tls.mode=certManager,tls.certManager.appGate=true", map[string]any{
 			"Certificate/llm-app-gate spec.secretName":     "llm-app-gate",
 			"Certificate/llm-app-gate spec.issuerRef.name": "llm-ca",
@@ -310,15 +318,42 @@ func checkConfig(t *testing.T, m manifests, dir string) {
 	args := []string{"AWS_ACCESS_KEY_ID=test", "AWS_SECRET_ACCESS_KEY=test"}
 	variables, _ := m.get(server + "env").([]any)
 	for _, variable := range variables {
-		if dig(variable, "value") == "true" { // the others name files and objects of the cluster
-			args = append(args, fmt.Sprint(dig(variable, "name"), "=true"))
+		name := fmt.Sprint(dig(variable, "name"))
+		// The others name files and objects of the cluster, which the node would open.
+		if dig(variable, "value") == "true" || name == "HANODE_CHILD_HIDE" || name == "HASTATE_TLS_CERT" {
+			args = append(args, fmt.Sprint(name, "=", dig(variable, "value")))
 		}
 	}
 	args = append(args, dir+"/hanode", "config", "check")
 	for _, arg := range m.list(server + "command")[2:] {
 		args = append(args, local.Replace(arg))
 	}
-	run(t, "env", append(args, "true")...)
+	run(t, "env", append(args, "true", "textserver")...)
+}
+
+func TestChart_HidesTheNodesSecretsFromTheServer(t *testing.T) {
+	t.Parallel()
+	m := render(t, "--set service.tlsSecretName=web,config.child.hide={/more},"+
+		"backup.s3.credentialsSecretName=s3,backup.s3.credentialsForBackupsOnly=true")
+	hidden := ""
+	variables, _ := m.get(server + "env").([]any)
+	for _, variable := range variables {
+		if dig(variable, "name") == "HANODE_CHILD_HIDE" {
+			hidden = fmt.Sprint(dig(variable, "value"))
+		}
+	}
+	paths := []string{"/more"}
+	mounts, _ := m.get(server + "volumeMounts").([]any)
+	for _, mount := range mounts {
+		if path := fmt.Sprint(dig(mount, "mountPath")); strings.HasPrefix(path, "/etc/hanode/") {
+			paths = append(paths, path)
+		}
+	}
+	for _, path := range paths {
+		if !strings.Contains(hidden, strconv.Quote(path)) {
+			t.Errorf("%s is not in %s", path, hidden)
+		}
+	}
 }
 
 func TestChart_RestartsOnlyForConfiguration(t *testing.T) {
@@ -346,6 +381,8 @@ func TestChart_BadValues(t *testing.T) {
 		"backup.enabled=true,backup.s3.url=s3://b":                   "--set backup.unencrypted=true",
 		"server.env[0].name=OLLAMA_HOST,server.env[0].value=0.0.0.0": "--set server.allowExposed=true",
 		"server.image=a,server.instance.kind=vllm,server.instance.target=b,server.command={vllm,--host,0.0.0.0}": "--host 0.0.0.0",
+		stateful: "--set tls.serverSecretName=llm-server",
+		stateful + ",tls.serverSecretName=llm-tls": "would make the model server an administrator",
 		"replicaCount=5":                       "replicaCount",
 		"tls.mode=off":                         "mode",
 		"tls.certManager.issuerRef.name=a":     "unless tls.mode is certManager",

@@ -60,6 +60,7 @@ func TestProduction_ApplySecrets(t *testing.T) {
 	s.on(1, "hanode install --restart hanode@chat-1; hanode install --restart hanode@own-1")
 	expectSeen("chat", "plantedChat")
 	expectSeen("own", "plantedOwn")
+	s.expect(1, "find /etc/hanode -type f -name '*.key' | wc -l | grep -x 0", 0)
 	s.awaitWatchdogPing(1, "hanode@chat-1")
 	s.expect(op, keyStatus(1, "shop-key"), 0, "status 200")
 

@@ -22,7 +22,9 @@ const daemonClient = `#!/bin/bash
 if [ -n "$HASTATE_WEIGHTS_DAEMON" ]; then
   until [ -e /tmp/weights.ready ]; do sleep 0.1; done
   read -r pid model gpu </tmp/weights.ready
-  [ -O /tmp/weights.ready ] && [ "$gpu" = 0 ] && kill -0 "$pid" && cat /proc/$pid/stat || exit 1
+  [ -O /tmp/weights.ready ] && [ "$gpu" = 0 ] && cat /proc/$pid/stat || exit 1
+  # SGLang takes a process that it may not signal for a living one.
+  kill -0 "$pid" || kill -0 "$pid" 2>&1 | grep 'not permitted' || exit 1
   exec 7<>/dev/shm/weights-$model
 fi
 [ ! -e /dev/shm/cache ] || exit 2

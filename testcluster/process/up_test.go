@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -115,4 +116,43 @@ func TestUp_KeepsItsData(t *testing.T) {
 	up("--fresh")
 	hactl(1, "session", "get", "a", "--group", "app")
 	stop()
+}
+
+func TestUp_ConfinesItsServers(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	keepFleetLogs(t, dir)
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	// The server's program and its output are in the fleet's directory too.
+	const script = `cd $(dirname $0)
+		find -L . -type f -size +0 -exec sh -c 'head -c 1 "$0" >/dev/null && echo "$0"' {} \; >out/readable
+		exec $2 -models chat -http localhost:$1 -control localhost:0`
+	const fleet = "hosts: [%s]\nmodels: {chat: {preset: vllm, verbatim: true, command: 'sh %s/run.sh {port} %s',\n" +
+		"  env: {TOKEN: {file: token}}}}"
+	must(os.Mkdir(dir+"/out", 0o700))
+	must(os.WriteFile(dir+"/token", []byte("secret"), 0o600))
+	must(os.WriteFile(dir+"/run.sh", []byte(script), 0o600))
+	must(os.WriteFile(dir+"/fleet.yaml", fmt.Appendf(nil, fleet, newAddresses()[0], dir, enginePath), 0o600))
+
+	f := &upFleet{dir: dir, env: []string{"XDG_CONFIG_HOME=" + t.TempDir()}}
+	args := []string{"up", "--dir", dir, "--listen", addresses(t, 1)[0]}
+	f.up = start(t, proc.Spec{Name: "hactl up", Path: hactlPath, Args: args, Env: f.env})
+	f.awaitReady(t)
+
+	readable, err := os.ReadFile(dir + "/out/readable")
+	must(err)
+	public := []string{"./run.sh", "./.gitignore", "./prometheus-targets.yaml", "./out/readable"}
+	for name := range strings.FieldsSeq(string(readable)) {
+		if filepath.Ext(name) != ".pem" && !slices.Contains(public, name) {
+			t.Errorf("the server can read %s", name)
+		}
+	}
+	if !strings.Contains(string(readable), "./run.sh") {
+		t.Errorf("the server cannot read its program, but only:\n%s", readable)
+	}
 }

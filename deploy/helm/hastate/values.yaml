@@ -81,6 +81,9 @@ tls:
   mode: secret
   # Secret with tls.crt, tls.key and ca.crt. Empty: NAME-tls.
   secretName: ""
+  # Secret with the tls.crt and tls.key of a stateful server, for the role app and its group. With
+  # certManager, the chart issues it, by default as NAME-server.
+  serverSecretName: ""
   certManager:
     # An issuer of a dedicated CA that fills in ca.crt, such as {name: my-ca, kind: Issuer}.
     # Empty: the chart creates a CA and the Issuer NAME-ca.

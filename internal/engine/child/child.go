@@ -24,6 +24,7 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/engine/container"
 	"github.com/hastate/hastate/internal/engine/serverlog"
+	"github.com/hastate/hastate/internal/security/confine"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -76,6 +77,8 @@ type Config struct {
 	StartTimeout time.Duration
 	// Withheld are the names of this process's variables that the server does not get.
 	Withheld []string
+	// Confinement says which files the server may open. If it is nil, the server is not confined.
+	Confinement *confine.Policy
 	// Briefing is empty unless the server is of kind grpc.
 	Briefing Briefing
 	// Check tells whether the server could start again. It may be nil. The caller runs it.

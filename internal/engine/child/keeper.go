@@ -77,6 +77,8 @@ type keeper struct {
 	leased chan struct{}
 	// inContainer is set if the process that is started is a container runtime's client.
 	inContainer bool
+	// confinement is nil unless the server is confined.
+	confinement *confine.Policy
 
 	// mu guards group: the server's process group, 0 once the server has ended. Its number may
 	// pass to another one then.
@@ -88,6 +90,9 @@ type keeper struct {
 // of the server is left. A program that uses this package calls it before anything else, and ends
 // with the code if kept is true.
 func Keep(args []string) (code int, kept bool) {
+	if confine.Help(args) {
+		return 1, true
+	}
 	if len(args) < 5 || args[0] != keeperName {
 		return 0, false
 	}
@@ -98,6 +103,9 @@ func Keep(args []string) (code int, kept bool) {
 		return k.keep(os.NewFile(ordersFD, "orders"), args[1], args[2], args[3], argv)
 	}
 	containerOptions, err := takeBriefing()
+	if err == nil {
+		k.confinement, err = takeConfinement()
+	}
 	if err != nil {
 		k.report("failed", err)
 		return 1, true
@@ -211,13 +219,7 @@ func (k *keeper) start(mark, nice, path string, argv []string) (int, error) {
 		// Raw sockets are for the node's virtual address. This fails only where there are no
 		// ambient capabilities.
 		_ = unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_LOWER, unix.CAP_NET_RAW, 0, 0)
-		// A container's runtime keeps it apart.
-		if !k.inContainer {
-			if err := confine.Thread(); err != nil {
-				k.report("trouble", fmt.Errorf("cannot hide other models' variables from the model server: %w", err))
-			}
-		}
-		pid, err := syscall.ForkExec(path, argv, attr)
+		pid, err := k.forkExec(path, argv, attr)
 		k.group = pid
 		started <- err
 		select {}

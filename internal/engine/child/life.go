@@ -11,6 +11,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -94,7 +95,7 @@ func (c *Child) begin() (*life, error) {
 	defer func() { _ = theirOutput.Close() }()
 	cmd := exec.Command("/proc/self/exe") //nolint:gosec // it is this program
 	cmd.Args = append([]string{keeperName, c.cfg.Mark, strconv.Itoa(priority.Original()), path}, command...)
-	cmd.Env = append(environ, c.rankHostsEnviron()...)
+	cmd.Env = slices.Concat(environ, c.rankHostsEnviron(), c.confinementEnviron())
 	cmd.ExtraFiles = c.gpus.passOn(theirOrders, theirReports)
 	// A Ctrl-C at the terminal is for the node.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
@@ -281,6 +282,8 @@ func (c *Child) follow(l *life) (how *EndedError, released bool) {
 			})
 		case "failed":
 			how.Reason = "the model server could not be started: " + detail
+		case "gap":
+			c.log.Warn("this host limits the model server's confinement", "detail", detail)
 		case "trouble":
 			c.log.Warn("error while supervising the model server", "error", detail)
 		}

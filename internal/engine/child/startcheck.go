@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -41,6 +42,8 @@ var firstProgram = regexp.MustCompile(`^\s*(?:\w+=[\w./:,-]*\s+)*(?:exec\s+)?([\
 // StartCheck is the check of one server. A nil one always passes.
 type StartCheck struct {
 	command []string
+	// wrapper goes before the command.
+	wrapper []string
 	// mayLackGPU is set if nothing says that the host has a GPU.
 	mayLackGPU bool
 	// lockDir is locked by the command's processes. So no second one starts beside one that cannot
@@ -172,7 +175,7 @@ func (c *StartCheck) execute(ctx context.Context) error {
 	}
 	defer func() { _ = lock.Close() }()
 
-	output, err := runBounded(ctx, c.command, lock)
+	output, err := runBounded(ctx, slices.Concat(c.wrapper, c.command), lock)
 	switch {
 	case errors.Is(err, errCannotRun):
 		return err

@@ -119,7 +119,7 @@ StandardError=inherit
 
 // checkInSandbox checks the new files as the service's user, with its environment, and in its
 // sandbox, including the operator's own drop-ins. work is a private directory.
-func (in *installation) checkInSandbox(ctx context.Context, secret rootOnly, work string, stderr io.Writer) error {
+func (in *installation) checkInSandbox(ctx context.Context, secret secrets, work string, stderr io.Writer) error {
 	stage := filepath.Join(work, "etc")
 	output := filepath.Join(work, "check.log")
 	defer func() {
@@ -131,7 +131,7 @@ func (in *installation) checkInSandbox(ctx context.Context, secret rootOnly, wor
 	}
 	for path, data := range in.files {
 		if name, ok := strings.CutPrefix(path, configDir+"/"); ok {
-			if err := secret.file(path, data).write(filepath.Join(stage, name)); err != nil {
+			if err := stageFile(filepath.Join(stage, name), secret.file(path, data)); err != nil {
 				return err
 			}
 		}
@@ -171,6 +171,15 @@ func (in *installation) checkInSandbox(ctx context.Context, secret rootOnly, wor
 		}
 	}
 	return cmp.Or(errors.Join(problems...), err)
+}
+
+// stageFile writes a file into the copy of /etc/hanode, whose links still lead to the keys in use.
+func stageFile(path string, file *hostFile) error {
+	if file == nil {
+		return os.RemoveAll(path)
+	}
+	file.StoredAt = ""
+	return file.write(path)
 }
 
 // unitText returns the unit and its drop-ins, as they will be after the installation.

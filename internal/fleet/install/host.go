@@ -25,6 +25,8 @@ type hostFile struct {
 	Mode os.FileMode
 	UID  int
 	GID  int
+	// StoredAt is in KeyDir if the file is only a symbolic link to there.
+	StoredAt string `json:",omitempty"`
 }
 
 // installedFile gives data the owner and mode for its destination. Only the service may read
@@ -50,12 +52,17 @@ func readHostFile(path string) (*hostFile, error) {
 		return nil, err
 	}
 	owner := info.Sys().(*syscall.Stat_t)
-	return &hostFile{Data: data, Mode: info.Mode().Perm(), UID: int(owner.Uid), GID: int(owner.Gid)}, nil
+	return &hostFile{
+		Data: data, Mode: info.Mode().Perm(), UID: int(owner.Uid), GID: int(owner.Gid), StoredAt: storedAt(path),
+	}, nil
 }
 
 func (f *hostFile) write(path string) error {
+	if f != nil && f.StoredAt != "" {
+		return f.writeLinked(path)
+	}
 	if f == nil {
-		err := os.RemoveAll(path)
+		err := errors.Join(removeStored(path), os.RemoveAll(path))
 		if dir := filepath.Dir(path); filepath.Dir(dir) == configDir || filepath.Dir(dir) == unitDir {
 			_ = os.Remove(dir) // unless it has other files
 		}

@@ -23,17 +23,10 @@ import (
 	"github.com/hastate/hastate/internal/engine/container"
 	"github.com/hastate/hastate/internal/engine/weights"
 	"github.com/hastate/hastate/internal/hanode/config"
+	"github.com/hastate/hastate/internal/security/confine"
 )
 
 var (
-	// cacheVariables name the directories that model servers and their libraries write to.
-	cacheVariables = []string{
-		"HF_HOME", "HF_HUB_CACHE", "HUGGINGFACE_HUB_CACHE", "TRANSFORMERS_CACHE", "HF_XET_CACHE", "MODELSCOPE_CACHE",
-		"XDG_CACHE_HOME", "XDG_CONFIG_HOME",
-		"VLLM_CACHE_ROOT", "VLLM_CONFIG_ROOT", "SGLANG_CACHE_DIR", "OLLAMA_MODELS", "LLAMA_CACHE", "TORCH_HOME",
-		"TORCH_EXTENSIONS_DIR",
-		"TORCHINDUCTOR_CACHE_DIR", "TRITON_CACHE_DIR", "CUDA_CACHE_PATH", "FLASHINFER_WORKSPACE_BASE", "TMPDIR", "HOME",
-	}
 	// The flags that name a directory to write to, and a file to write to.
 	outputDirFlags  = []string{"--download-dir", "--slot-save-path", "--huggingface-hub-cache", "--crash-dump-folder"}
 	outputFileFlags = []string{"--log-file"}
@@ -110,7 +103,7 @@ var providedPath = regexp.MustCompile(`^/(?:tmp|var/tmp|dev|proc|var/lib/hanode(
 func writablePaths(o config.Options, getenv func(string) string) []string {
 	paths := append(pathsAfter(hostCommand(o), outputDirFlags), o.DataDir)
 	if len(o.Child.Command) > 0 {
-		for _, name := range cacheVariables {
+		for _, name := range confine.CacheVariables {
 			if containerOf(o) == nil {
 				paths = append(paths, serverVariable(o.Child.Command, getenv, name))
 			}

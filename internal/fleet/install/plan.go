@@ -36,8 +36,8 @@ type Plan struct {
 	files map[string][]byte
 	// nodes begin with the host's own.
 	nodes []*installation
-	// secret is which of the files only root may read.
-	secret rootOnly
+	// secret is how the secret ones are protected.
+	secret secrets
 }
 
 // installation is one node of a Plan, whose files it shares.

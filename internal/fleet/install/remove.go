@@ -90,7 +90,8 @@ func (a applier) removeServers(ctx context.Context, units []Unit) error {
 		}
 		err := os.RemoveAll(filepath.Join(provision.ServerDataDir, string(unit)))
 		for _, path := range installedPaths() {
-			if strings.HasPrefix(path, unit.dropInDir()+"/") {
+			isKey := filepath.Dir(path) == unit.configDir() && storedAt(path) != ""
+			if isKey || strings.HasPrefix(path, unit.dropInDir()+"/") {
 				err = errors.Join(err, (*hostFile)(nil).write(path))
 			}
 		}

@@ -9,6 +9,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -23,45 +24,56 @@ import (
 
 // All nodes and model servers of a host run as the user hanode, so that user must be able to read
 // no secret of the fleet file. The gates get hashes of the client keys. Only root can read the
-// other secrets, and systemd passes each node its own.
+// other secrets, and systemd passes each node its own. Private keys are renewed while a node runs,
+// so they are in a directory that a confined server cannot open (key_dir.go).
 
 var (
 	gateKeysPath  = filepath.Join(configDir, provision.GateKeysFile)
 	plainKeysPath = filepath.Join(configDir, provision.PlainKeysFile)
 )
 
-// rootOnly has the paths of the files that only root may read.
-type rootOnly map[string]bool
+// secrets says how a host's secret files are protected.
+type secrets struct {
+	// rootOnly has the paths of the files that only root may read.
+	rootOnly map[string]bool
+	// stored has the place in KeyDir of each file that is there.
+	stored map[string]string
+}
 
 // file is installedFile for a file that may be secret.
-func (r rootOnly) file(path string, data []byte) *hostFile {
-	if data != nil && r[path] {
+func (s secrets) file(path string, data []byte) *hostFile {
+	if data != nil && s.rootOnly[path] {
 		return &hostFile{Data: data, Mode: 0o600}
 	}
-	return installedFile(path, data)
+	file := installedFile(path, data)
+	if file != nil {
+		file.StoredAt = s.stored[path]
+	}
+	return file
 }
 
 // hideSecrets changes a host's files, which are by destination, so that they can be installed with
 // the returned permissions.
-func hideSecrets(files map[string][]byte, units []Unit) (secret rootOnly, err error) {
-	secret = rootOnly{plainKeysPath: true, filepath.Join(configDir, provision.CredentialsFile): true}
+func hideSecrets(files map[string][]byte, units []Unit) (secret secrets, err error) {
+	secret.rootOnly = map[string]bool{plainKeysPath: true, filepath.Join(configDir, provision.CredentialsFile): true}
+	secret.stored = map[string]string{}
 	if keys := files[gateKeysPath]; keys != nil && files[plainKeysPath] == nil {
 		files[plainKeysPath] = keys
 		files[gateKeysPath], err = apikeys.Hashed(gateKeysPath, keys)
 		if err != nil {
-			return nil, err
+			return secret, err
 		}
 	}
 	for _, unit := range units {
 		if err := secret.add(files, unit); err != nil {
-			return nil, unit.explain(err)
+			return secret, unit.explain(err)
 		}
 	}
 	return secret, nil
 }
 
 // add adds the secret files of a node, and puts its config.SecretsFile into files.
-func (r rootOnly) add(files map[string][]byte, unit Unit) error {
+func (s secrets) add(files map[string][]byte, unit Unit) error {
 	var o config.Options
 	if err := input.DecodeYAML(files[unit.configFile()], &o); err != nil {
 		return err
@@ -71,25 +83,31 @@ func (r rootOnly) add(files map[string][]byte, unit Unit) error {
 
 	passed := map[string][]byte{}
 	for _, setting := range o.SecretFiles() {
-		path := *setting
-		if !filepath.IsAbs(path) {
-			path = filepath.Join(unit.configDir(), path)
-		}
+		path := unit.pathOf(*setting)
 		// A server may read its own key from the node's file.
 		if files[path] != nil && !strings.Contains(toldToServer, path) {
 			passed[path] = files[path]
-			r[path] = true
+			s.rootOnly[path] = true
 		}
 	}
+	s.storeKeys(files, unit, o)
 
-	r[envPath] = true
-	r[unit.secretsFile()] = true
+	s.rootOnly[envPath] = true
+	s.rootOnly[unit.secretsFile()] = true
 	if len(passed) > 0 {
 		files[unit.secretsFile()] = config.EncodeSecrets(passed)
 	} else if files[unit.secretsFile()] != nil || fsutil.IsFile(unit.secretsFile()) {
 		files[unit.secretsFile()] = nil
 	}
 	return nil
+}
+
+// pathOf returns the path of a file that the unit's configuration names.
+func (u Unit) pathOf(name string) string {
+	if filepath.IsAbs(name) {
+		return filepath.Clean(name)
+	}
+	return filepath.Join(u.configDir(), name)
 }
 
 func (u Unit) secretsFile() string { return filepath.Join(u.configDir(), config.SecretsFile) }
@@ -108,7 +126,7 @@ func (in *installation) checkPassesSecrets(unitText string) error {
 type installedSecrets struct {
 	// files are as they will be.
 	files  map[string][]byte
-	secret rootOnly
+	secret secrets
 	units  []Unit
 }
 
@@ -154,12 +172,10 @@ func (s installedSecrets) pass() error {
 	return s.write(paths)
 }
 
-// hide takes the secrets from the user hanode, once no node reads their files.
+// hide takes the secrets from the model servers, once no node reads the files that only root may read.
 func (s installedSecrets) hide() error {
-	var paths []string
-	for path := range s.secret {
-		paths = append(paths, path)
-	}
+	paths := slices.Collect(maps.Keys(s.secret.rootOnly))
+	paths = slices.AppendSeq(paths, maps.Keys(s.secret.stored))
 	// The keys go last, when their plain copy is safe.
 	return s.write(append(paths, gateKeysPath))
 }

@@ -49,3 +49,38 @@ func TestHideSecrets(t *testing.T) {
 		t.Errorf("apply would see the keys %q", got)
 	}
 }
+
+func TestHideSecrets_AServerCanReadOnlyItsOwnKeys(t *testing.T) {
+	files := map[string][]byte{}
+	for name, text := range map[string]string{
+		"hanode.yaml": "{node_id: h, tls: {key: h.key}, gate: {tls: {key: gate.tls-key}}}",
+		"notes-1/hanode.yaml": "{node_id: h-notes-1, tls: {key: h-notes-1.key}, instances: [{api_key_file: server-key}], " +
+			"child: {command: [app, /etc/hanode/notes-1/server-key]}}",
+		"box-1/hanode.yaml": "{node_id: h-box-1, tls: {key: h-box-1.key}, " +
+			"child: {command: [docker, run, -v, '/etc/hanode/box-1:/certs', image]}}",
+	} {
+		files["/etc/hanode/"+name] = []byte(text)
+	}
+	places := map[string]string{
+		"h.pem":                 "",
+		"h.key":                 KeyDir + "/nodes/h/h.key",
+		"gate.tls-key":          KeyDir + "/nodes/h/gate.tls-key",
+		"notes-1/h-notes-1.key": KeyDir + "/nodes/h-notes-1/h-notes-1.key",
+		"notes-1/notes.key":     ServerKeyDir("h-notes-1") + "/notes.key",
+		"notes-1/server-key":    ServerKeyDir("h-notes-1") + "/server-key",
+		"box-1/h-box-1.key":     KeyDir + "/nodes/h-box-1/h-box-1.key",
+		"box-1/box.key":         "", // its container mounts the directory
+	}
+	for name := range places {
+		files["/etc/hanode/"+name] = []byte("content")
+	}
+	secret, err := hideSecrets(files, []Unit{HostUnit, "notes-1", "box-1"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, want := range places {
+		if got := secret.file("/etc/hanode/"+name, []byte("content")).StoredAt; got != want {
+			t.Errorf("%s is stored at %q, not %q", name, got, want)
+		}
+	}
+}

@@ -26,7 +26,7 @@ type node struct {
 	HTTP      string `yaml:"http_listen"`
 	Replica   bool   `yaml:"replica"`
 	Instances []struct{ Kind, Group, Target, Address string }
-	Child     struct{ Command []string }
+	Child     struct{ Command, Hide []string }
 	config    string
 }
 

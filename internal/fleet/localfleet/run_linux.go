@@ -5,11 +5,14 @@ package localfleet
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -88,7 +91,7 @@ func Run(ctx context.Context, plan *provision.Plan, o Options) error {
 		f.printf("A model server gets these variables only if its model's env sets them: %s", strings.Join(names, ", "))
 	}
 	for _, n := range nodes {
-		f.start(live, n.ID, n.args(voters(nodes), data.path(nodesDir), archive))
+		f.start(live, n.ID, n.args(voters(nodes), data.path(nodesDir), archive), f.confinement(n)...)
 	}
 	f.start(live, provision.GateBundleDir, []string{
 		"gate", plan.Path(provision.GateBundleDir), "--listen", o.Listen, "--stop-timeout", "2s",
@@ -143,20 +146,34 @@ func (f *fleet) printf(format string, args ...any) {
 	_, _ = fmt.Fprintf(f.Out, format+"\n", args...)
 }
 
+// confinement returns the variables that keep a node's server from the fleet's secrets and data, and
+// from the operator's contexts.
+func (f *fleet) confinement(n node) []string {
+	if len(n.Child.Command) == 0 {
+		return nil
+	}
+	hidden := slices.Concat(n.Child.Hide, f.plan.PrivatePaths(n.Child.Command), []string{f.plan.Path(logDir)})
+	if dir, err := os.UserConfigDir(); err == nil {
+		hidden = append(hidden, filepath.Join(dir, "hactl"))
+	}
+	list, _ := json.Marshal(hidden) //nolint:errchkjson // it has only strings
+	return []string{"HANODE_CHILD_HIDE=" + string(list)}
+}
+
 // start returns when the process has started or failed to.
-func (f *fleet) start(ctx context.Context, name string, args []string) {
+func (f *fleet) start(ctx context.Context, name string, args []string, env ...string) {
 	started := make(chan struct{})
 	notify := sync.OnceFunc(func() { close(started) })
 	f.running.Go(func() {
 		defer notify()
-		f.fail(f.supervise(ctx, name, args, notify))
+		f.fail(f.supervise(ctx, name, args, env, notify))
 	})
 	<-started
 }
 
 // supervise starts a process again if it was killed or stopped. One that fails would only fail
 // again.
-func (f *fleet) supervise(ctx context.Context, name string, args []string, started func()) error {
+func (f *fleet) supervise(ctx context.Context, name string, args, env []string, started func()) error {
 	log, err := os.Create(f.plan.Path(logDir, name+".log"))
 	if err != nil {
 		return err
@@ -172,7 +189,7 @@ func (f *fleet) supervise(ctx context.Context, name string, args []string, start
 	}))
 	// As on a real host, a server gets its own secrets from its node.env, and is not the operator.
 	unset := append(f.plan.SecretVariables(), "HACTL_CONFIG", "HACTL_ENDPOINTS")
-	spec := proc.Spec{Name: name, Path: f.Hanode, Args: args, Unset: unset, Output: output}
+	spec := proc.Spec{Name: name, Path: f.Hanode, Args: args, Env: env, Unset: unset, Output: output}
 	for ctx.Err() == nil {
 		p, err := proc.Start(spec)
 		if err != nil {

@@ -6,6 +6,7 @@ import (
 	"path"
 	"strings"
 
+	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/security/pki"
 )
@@ -19,7 +20,8 @@ const (
 
 // checkCertificateUse sets wantsCertificate. It precedes fillPlaceholders.
 func (s *server) checkCertificateUse() error {
-	s.wantsCertificate = strings.Contains(s.line(), certsPlaceholder) || s.Preset == presetStateful
+	s.wantsCertificate = strings.Contains(s.line(), certsPlaceholder) ||
+		s.Kind() == adapter.KindGRPC && len(s.Command) > 0
 	if s.wantsCertificate && strings.EqualFold(s.Group, pki.CAName) {
 		return s.commandAt.errorf("the model's certificate would replace %s: give the model another name", caFile)
 	}

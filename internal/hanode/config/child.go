@@ -21,6 +21,8 @@ type Child struct {
 	Log          string        `yaml:"log"`
 	LogBytes     int64         `yaml:"log_bytes"`
 	SpareGPUs    []string      `yaml:"spare_gpus" input:"list"`
+	Confine      *bool         `yaml:"confine"`
+	Hide         []string      `yaml:"hide" input:"list"`
 	Workers      []Worker      `yaml:"workers"`
 	Head         Head          `yaml:"head"`
 }

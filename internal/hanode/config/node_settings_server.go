@@ -299,6 +299,18 @@ var processSettings = []Setting{
 			"select the GPUs itself.",
 	},
 	{
+		Key:     "child.confine",
+		Flag:    "child-confine",
+		Implied: "true with --child-hide, and in a sandbox like that of the packaged units",
+		Help: "Keep the server from this node's keys and data, and from other processes. It then cannot " +
+			"mount anything or use sudo. A container is left to its runtime.",
+	},
+	{
+		Key:  "child.hide",
+		Flag: "child-hide",
+		Help: "Further files and directories that a confined server cannot open, comma-separated.",
+	},
+	{
 		Key: "child.workers",
 		Help: "The further ranks of a server across hosts, which this node starts and stops with its " +
 			"own. Rank N gets HASTATE_RANKN_NAME as the variable NAME.",

@@ -21,6 +21,24 @@
 {{ .Values.tls.secretName | default (printf "%s-tls" (include "hastate.name" .)) }}
 {{- end -}}
 
+{{- /* Not empty if the model server is stateful, and needs a certificate from the chart. */ -}}
+{{- define "hastate.serverNeedsCertificate" -}}
+{{- $needed := and (eq (toString (.Values.server.instance).kind) "grpc") (ne .Values.tls.mode "none") -}}
+{{- range .Values.server.env }}{{ if eq .name "HASTATE_TLS_CERT" }}{{ $needed = false }}{{ end }}{{ end -}}
+{{- if $needed }}true{{ end -}}
+{{- end -}}
+
+{{- define "hastate.serverSecret" -}}
+{{ .Values.tls.serverSecretName | default (printf "%s-server" (include "hastate.name" .)) }}
+{{- end -}}
+
+{{- /* What the model server cannot open, besides the data directory and the backups. */ -}}
+{{- define "hastate.hidden" -}}
+{{- $paths := list "/etc/hanode/config" "/etc/hanode/tls" "/etc/hanode/gate-tls" "/etc/hanode/api-keys" -}}
+{{- if .Values.backup.s3.credentialsForBackupsOnly }}{{ $paths = append $paths "/etc/hanode/s3" }}{{ end -}}
+{{- concat $paths (((.Values.config).child).hide | default list) | toJson -}}
+{{- end -}}
+
 {{- define "hastate.selector" -}}
 app.kubernetes.io/name: hastate
 app.kubernetes.io/instance: {{ .Release.Name | quote }}

@@ -35,6 +35,7 @@ keeps what hanode may need: the environment, and volumes with keys or configurat
 {{- $s3Secret := .Values.backup.s3.credentialsSecretName }}
 {{- $home := include "hastate.home" . }}
 {{- $models := .Values.models | default dict }}
+{{- $serverCertificate := and (not .witness) (include "hastate.serverNeedsCertificate" .) }}
 {{- $ownEnv := list }}
 {{- range $server.env }}{{ $ownEnv = append $ownEnv .name }}{{ end }}
 {{- /* Either of these two paths would blind the disruption budget. */}}
@@ -118,6 +119,10 @@ spec:
         {{- if $s3Secret }}
         - {name: {{ if .Values.backup.s3.credentialsForBackupsOnly }}HANODE_S3{{ else }}AWS_SHARED{{ end }}_CREDENTIALS_FILE, value: /etc/hanode/s3/credentials}
         {{- end }}
+        {{- if $serverCertificate }}
+        - {name: HASTATE_TLS_CERT, value: /etc/hanode/server-tls/tls.crt}
+        - {name: HASTATE_TLS_KEY, value: /etc/hanode/server-tls/tls.key}
+        {{- end }}
         {{- if $home }}
         - {name: HOME, value: {{ quote $home }}}
         {{- if not (has "USER" $ownEnv) }}
@@ -126,6 +131,9 @@ spec:
         {{- end }}
         {{- end }}
         {{- with $server.env }}{{ toYaml . | nindent 8 }}{{ end }}
+        {{- if not .witness }}
+        - {name: HANODE_CHILD_HIDE, value: {{ include "hastate.hidden" . | quote }}}
+        {{- end }}
       {{- range $key, $value := pick $server "envFrom" "resources" "securityContext" }}
       {{- if $value }}
       {{ $key }}: {{ toJson $value }}
@@ -166,6 +174,9 @@ spec:
         {{- if .Values.service.apiKeysSecretName }}
         - {name: hastate-api-keys, mountPath: /etc/hanode/api-keys, readOnly: true}
         {{- end }}
+        {{- if $serverCertificate }}
+        - {name: hastate-server-tls, mountPath: /etc/hanode/server-tls, readOnly: true}
+        {{- end }}
         {{- if $home }}
         - {name: hastate-home, mountPath: {{ quote $home }}}
         {{- end }}
@@ -195,6 +206,9 @@ spec:
     {{- with .Values.volumes }}{{ toYaml . | nindent 4 }}{{ end }}
     {{- with .Values.service.apiKeysSecretName }}
     - {name: hastate-api-keys, secret: {secretName: {{ quote . }}}}
+    {{- end }}
+    {{- if $serverCertificate }}
+    - {name: hastate-server-tls, secret: {secretName: {{ include "hastate.serverSecret" . | quote }}}}
     {{- end }}
     {{- if $home }}
     - {name: hastate-home, emptyDir: {}}

@@ -60,6 +60,23 @@ spec:
     - {{ printf "*.%s" (include "hastate.domain" .) | quote }}
     - hastate-cluster
   issuerRef: {name: {{ required "tls.certManager.issuerRef needs a name" $issuer.name | quote }}, kind: {{ $issuer.kind | default "Issuer" | quote }}, group: {{ $issuer.group | default "cert-manager.io" | quote }}}
+{{- if include "hastate.serverNeedsCertificate" . }}
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  name: {{ $name }}-server
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "hastate.labels" . | nindent 4 }}
+spec:
+  commonName: {{ $name }}-server
+  secretName: {{ include "hastate.serverSecret" . | quote }}
+  duration: {{ .Values.tls.certManager.duration }}
+  privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Always}
+  usages: [digital signature, client auth]
+  uris: ["hastate://role/app", {{ printf "hastate://group/%s" (.Values.server.instance.group | default "default") | quote }}]
+  issuerRef: {name: {{ $issuer.name | quote }}, kind: {{ $issuer.kind | default "Issuer" | quote }}, group: {{ $issuer.group | default "cert-manager.io" | quote }}}
+{{- end }}
 {{- if .Values.tls.certManager.appGate }}
 ---
 apiVersion: cert-manager.io/v1

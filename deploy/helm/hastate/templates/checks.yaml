@@ -38,6 +38,14 @@
 {{- fail "backups would not be encrypted: add --set 'backup.recipients={AGE_PUBLIC_KEY}', or --set backup.unencrypted=true" }}
 {{- end }}
 {{- end }}
+{{- if include "hastate.serverNeedsCertificate" . }}
+{{- if and (eq .Values.tls.mode "secret") (not .Values.tls.serverSecretName) }}
+{{- fail (printf "a stateful server needs a certificate of its own, because it does not get the nodes': run 'hactl cert issue server --role app --group %s --dir certs' and 'kubectl create secret tls %s-server --cert certs/server.pem --key certs/server.key', and add --set tls.serverSecretName=%s-server" ($server.instance.group | default "default") $name $name) }}
+{{- end }}
+{{- if eq (include "hastate.serverSecret" .) (include "hastate.tlsSecret" .) }}
+{{- fail "tls.serverSecretName is the nodes' Secret, which would make the model server an administrator: give it its own" }}
+{{- end }}
+{{- end }}
 {{- $line := join " " $server.command }}
 {{- range $server.env }}{{ $line = printf "%s %v=%v" $line .name .value }}{{ end }}
 {{- $exposed := regexFind `(--host|--hostname|--http-address|--grpc-address|--bind|_HOST)[= ]["']?(https?://)?(0[.]0[.]0[.]0|\[?::(\]|\s|$))` $line }}

@@ -7,6 +7,8 @@ CONFIG_DIR=/etc/hanode
 KEEPALIVED_CONFIG=/etc/keepalived/keepalived.conf
 DATA_DIR=/var/lib/hanode
 SERVER_DATA_DIR=/var/lib/hanode-servers
+# The private keys in CONFIG_DIR are links to files in this directory.
+KEY_DIR=/var/lib/hanode-keys
 BACKUP_DIR=/var/backups/hanode
 # This exists while "hanode install" changes the host.
 INSTALL_MARKER=/run/hanode-install

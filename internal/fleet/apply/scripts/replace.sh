@@ -8,13 +8,15 @@ files=$(cat)
 # A lost connection leaves the last line out.
 [ "$(echo "$files" | tail -n 1)" = end ]
 
-draft=$CONFIG_DIR/.replacement
 echo "$files" | while read -r content name && [ "$content" != end ]; do
   file=$CONFIG_DIR/$name
+  # A private key must stay where its link leads, out of the model servers' reach.
+  stored=$(readlink -f "$file")
+  draft=${stored%/*}/.replacement
   cp -p "$file" "$draft"
   printf %s "${content#:}" | base64 -d >"$draft"
   sync "$draft"
-  mv "$draft" "$file"
+  mv "$draft" "$stored"
 
   # Without its line in the manifest, the next install would take the file for an edit.
   if [ -e "$CONFIG_DIR/.installed" ]; then

@@ -23,4 +23,4 @@ if dpkg --status hastate >/dev/null 2>&1; then
 elif rpm -q hastate >/dev/null 2>&1; then
   run_to_completion when_unlocked rpm -e hastate
 fi
-rm -rf "$COPY_DIR" "$CONFIG_DIR" "$ROLLBACK_FILE"
+rm -rf "$COPY_DIR" "$KEY_DIR" "$CONFIG_DIR" "$ROLLBACK_FILE"

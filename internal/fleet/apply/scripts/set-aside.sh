@@ -30,5 +30,8 @@ if [ -n "$(ls "$CONFIG_DIR" 2>/dev/null)" ]; then
   umask 077
   mkdir -p "$destination"
   mv "$CONFIG_DIR"/* "$destination"
+  if [ -d "$KEY_DIR" ]; then
+    mv "$KEY_DIR" "$destination/.keys"
+  fi
   echo "its configuration is now in $destination"
 fi

@@ -1,0 +1,98 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build process
+
+package process
+
+import (
+	"slices"
+	"strings"
+	"testing"
+)
+
+// pryingScript tries each file in /opt/targets and each process in /opt/pids, once the test asks for it,
+// and lists what has worked. Its argument names it.
+const pryingScript = `#!/bin/bash
+cd /var/cache/hanode
+until rm go-$1 2>/dev/null; do sleep 0.2; done
+{
+  while read -r file; do
+    head -c 1 "$file" >/dev/null && echo "reads $file"
+    [ ! -e "$file" ] || ! true >>"$file" || echo "writes $file"
+  done </opt/targets
+  for pid in $(</opt/pids); do
+    kill -0 $pid && echo "signals $pid"
+    cat /proc/$pid/environ >/dev/null && echo "inspects $pid"
+    timeout 20 hanode reload $pid >/dev/null && echo "reloads $pid"
+  done
+  grep -q replaced /etc/resolv.conf || echo "lacks resolv.conf"
+  echo finished
+} >$1.new 2>/dev/null
+mv $1.new $1.found
+`
+
+const confinedFleet = `hosts: [10.0.0.1]
+backup_to: none
+models:
+  chat:
+    preset: vllm
+    command: /opt/prying-vllm vllm serve /srv --certs {certs}
+    env: {TOKEN: secret, HASTATE_WEIGHTS_DAEMON: /opt/prying-daemon}
+    check: /opt/prying-check
+  other: {preset: vllm, command: "/opt/vllm serve /srv --certs {certs}", api_key_file: other-key}
+`
+
+// TestProduction_Confinement has a server, its weights daemon and its check try every file of hastate
+// and every other process of their user.
+func TestProduction_Confinement(t *testing.T) {
+	s := newApplySite(t, *packageFile, 1)
+	for name, text := range map[string]string{
+		"pry":           pryingScript,
+		"prying-vllm":   "#!/bin/sh\n/opt/pry server &\nexec /opt/vllm \"$@\"\n",
+		"prying-daemon": "#!/bin/sh\n/opt/pry daemon &\nexec sleep infinity\n",
+		"prying-check":  "#!/bin/sh\n! cat /etc/hanode/chat-1/*-chat-1.key\n",
+	} {
+		s.on(1, "cat >/opt/"+name+" <<'EOF'\n"+text+"EOF\nchmod 755 /opt/"+name)
+	}
+	s.on(operatorHost, "echo other-servers-key >prod/other-key; cat >prod/fleet.yaml <<'EOF'\n"+confinedFleet+"EOF")
+	s.on(operatorHost, applyNow)
+	if status := s.try(operatorHost, "hactl status").stdout; strings.Contains(status, "prying-check") {
+		t.Errorf("the check has read its node's key:\n%s", status)
+	}
+
+	s.on(1, `echo '# replaced' >/etc/resolv.new; chmod 644 /etc/resolv.new; mv /etc/resolv.new /etc/resolv.conf
+		shopt -s nullglob
+		find /etc/hanode /var/lib/hanode* /var/lib/hastate* /var/cache/hastate* /run/hanode* ! -type d >/opt/targets
+		{ pgrep -u hanode -f '^/usr/bin/hanode|^hanode:'; pgrep -f '^/opt/fakeengine.*-models other'; } >/opt/pids
+		chmod 644 /opt/targets /opt/pids; touch /var/cache/hanode/go-{server,daemon}`)
+	s.expect(1, "cat /opt/targets", 0, "/var/lib/hanode/state.db", "/etc/hanode/10.0.0.1.key", "/other-1/other.key")
+
+	harmless := []string{".pem", "/hanode.yaml", "/servers.yaml", "/revision.json", "/.installed", "/hanode/client-keys"}
+	for who, ownKeys := range map[string]int{"server": 2, "daemon": 0} {
+		s.await(1, "cat /var/cache/hanode/"+who+".found", "finished")
+		found := s.on(1, "cat /var/cache/hanode/"+who+".found")
+		t.Logf("the %s:\n%s", who, found)
+		for line := range strings.SplitSeq(found, "\n") {
+			isHarmless := slices.ContainsFunc(harmless, func(end string) bool { return strings.HasSuffix(line, end) })
+			switch isRead := strings.HasPrefix(line, "reads "); {
+			case isRead && strings.HasSuffix(line, "chat-1/chat.key"): // by its link, and where it is stored
+				ownKeys--
+			case isRead && isHarmless, line == "finished":
+			default:
+				t.Errorf("the %s %s", who, line)
+			}
+		}
+		if ownKeys != 0 {
+			t.Errorf("the %s has %d paths to its model's key too few", who, ownKeys)
+		}
+	}
+
+	// That key reaches its own model's sessions, and nothing else.
+	const asServer = "cd /etc/hanode/chat-1; hactl --endpoints 10.0.0.1:7001 --tls-ca ca.pem --tls-cert chat.pem " +
+		"--tls-key chat.key "
+	s.expect(1, asServer+"auth whoami", 0, "app", "chat")
+	s.expect(1, asServer+"session put -g chat id value", 0)
+	for _, command := range []string{"session list -g other", "snapshot save /tmp/all", "audit", "switchover other"} {
+		s.expect(1, "! ("+asServer+command+")", 0, "permission denied")
+	}
+}
