@@ -142,7 +142,7 @@ func replay(t *testing.T, line string, run runFunc, mayNeedSteps bool) {
 		} else {
 			code, _, stderr = run(words[1:]...)
 		}
-		if code != 0 && strings.Contains(stderr, "it stores sessions") { // a breaking change of this release
+		if code != 0 && breakingChange.MatchString(stderr) {
 			code, stderr = runWithUpgradeSteps(t, run, words[1:])
 		}
 		if code != 0 {

@@ -16,6 +16,10 @@ import (
 // maxUpgradeSteps bounds the refusals of one command, such as one for each model of a file.
 const maxUpgradeSteps = 10
 
+// breakingChange matches the refusals that are new in this release.
+var breakingChange = regexp.MustCompile(
+	`it stores sessions|its ranks open ports|the model server needs a certificate of its own`)
+
 // runWithUpgradeSteps runs a command. While it is refused with one of the lines of the upgrade notes,
 // it adds that line and runs it again.
 func runWithUpgradeSteps(t *testing.T, run runFunc, args []string) (code int, stderr string) {
