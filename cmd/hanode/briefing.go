@@ -118,12 +118,19 @@ func serverTLSFiles(o config.Options, group string) (map[string]string, error) {
 	if isExample := slices.Index(o.Child.Command, "textserver") == 1; run != nil || isExample {
 		return files, nil
 	}
-	advice := fmt.Sprintf("run 'hactl cert issue %s --role app --group %[1]s', and put %[1]s.pem and %[1]s.key into %s. "+
-		"If it needs none, add '%s=' to the node's environment", group, absolute(dir), serverenv.Cert)
+	advice := fmt.Sprintf(
+		"run 'hactl cert issue %s --role app --group %[1]s', and put %[1]s.pem and %[1]s.key into %s. "+
+			"If it needs none, add '%s=' to the node's environment",
+		group,
+		absolute(dir),
+		serverenv.Cert,
+	)
 	if o.InFleet() {
 		advice = "run 'hactl apply' once without --package, which issues one"
 	}
-	return nil, errors.New("the model server needs a certificate of its own, because it does not get the node's: " + advice)
+	return nil, errors.New(
+		"the model server needs a certificate of its own, because it does not get the node's: " + advice,
+	)
 }
 
 // isNodeCertificate reports whether a file has this node's certificate, or one with the role node.

@@ -56,7 +56,13 @@ func TestBrief_AServerNeverGetsTheNodesKey(t *testing.T) {
 	}
 
 	expect(keyOf("vllm", "app"), "")
-	if got := keyOf(adapter.KindGRPC, "app"); !strings.Contains(got, "'hactl cert issue notes --role app --group notes'") {
+	if got := keyOf(
+		adapter.KindGRPC,
+		"app",
+	); !strings.Contains(
+		got,
+		"'hactl cert issue notes --role app --group notes'",
+	) {
 		t.Errorf("without a certificate: %s", got)
 	}
 	expect(keyOf(adapter.KindGRPC, "env", serverenv.Cert+"=", "app"), "")

@@ -67,7 +67,14 @@ func TestProduction_Confinement(t *testing.T) {
 		chmod 644 /opt/targets /opt/pids; touch /var/cache/hanode/go-{server,daemon}`)
 	s.expect(1, "cat /opt/targets", 0, "/var/lib/hanode/state.db", "/etc/hanode/10.0.0.1.key", "/other-1/other.key")
 
-	harmless := []string{".pem", "/hanode.yaml", "/servers.yaml", "/revision.json", "/.installed", "/hanode/client-keys"}
+	harmless := []string{
+		".pem",
+		"/hanode.yaml",
+		"/servers.yaml",
+		"/revision.json",
+		"/.installed",
+		"/hanode/client-keys",
+	}
 	for who, ownKeys := range map[string]int{"server": 2, "daemon": 0} {
 		s.await(1, "cat /var/cache/hanode/"+who+".found", "finished")
 		found := s.on(1, "cat /var/cache/hanode/"+who+".found")

@@ -57,6 +57,9 @@ var globEscaper = strings.NewReplacer(`\`, `\\`, "*", `\*`, "?", `\?`, "[", `\[`
 // namesFile reports whether a command has an argument with the name of a file, as for the server's
 // own API key.
 func namesFile(command []string, path string) bool {
-	words := strings.FieldsFunc(strings.Join(command, " "), func(r rune) bool { return strings.ContainsRune(" ='\"", r) })
+	words := strings.FieldsFunc(
+		strings.Join(command, " "),
+		func(r rune) bool { return strings.ContainsRune(" ='\"", r) },
+	)
 	return slices.ContainsFunc(words, func(word string) bool { return filepath.Base(word) == filepath.Base(path) })
 }

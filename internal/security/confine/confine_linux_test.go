@@ -55,7 +55,11 @@ func runScript(policy Policy, tryMounts bool, script string, env ...string) stri
 	}
 	defer output.Close()
 	attr := syscall.ProcAttr{
-		Env: append(os.Environ(), env...), Files: []uintptr{0, theirs.Fd(), 2, ^uintptr(0)}, Sys: &syscall.SysProcAttr{},
+		Env: append(
+			os.Environ(),
+			env...),
+		Files: []uintptr{0, theirs.Fd(), 2, ^uintptr(0)},
+		Sys:   &syscall.SysProcAttr{},
 	}
 	argv := []string{"sh", "-c", "exec 2>/dev/null\n" + script}
 
