@@ -20,13 +20,15 @@ def weights_mib(machine: Machine) -> int:
 
 
 def model(machine: Machine, preset: str, command: list[str], env: dict[str, str]) -> dict[str, Any]:
-    # The caches are empty, so that the first start compiles its kernels.
-    caches = {
-        "TORCHINDUCTOR_CACHE_DIR": str(machine.work / "cache/inductor"),
-        "TRITON_CACHE_DIR": str(machine.work / "cache/triton"),
-        "VLLM_CACHE_ROOT": str(machine.work / "cache/vllm"),
-    }
-    return {"preset": preset, "command": command, "env": caches | env, "hosts": HOSTS[:2], "gpus": [int(machine.gpu)]}
+    # The caches are empty, so that the first start compiles its kernels. A confined server may be unable to create
+    # anything in the directories above its fleet's.
+    directories = {}
+    for variable in "TORCHINDUCTOR_CACHE_DIR", "TRITON_CACHE_DIR", "VLLM_CACHE_ROOT", "TMPDIR":
+        directory = machine.work / variable.lower()
+        directory.mkdir(exist_ok=True)
+        directories[variable] = str(directory)
+    env = directories | env
+    return {"preset": preset, "command": command, "env": env, "hosts": HOSTS[:2], "gpus": [int(machine.gpu)]}
 
 
 def add_daemons(machine: Machine, plan: Plan, command: list[str]) -> Plan:
