@@ -178,7 +178,9 @@ func TestChart_Values(t *testing.T) {
 		"root keeps its home": {
 			"--set server.securityContext.runAsUser=0,server.securityContext.runAsNonRoot=false",
 			map[string]any{
-				pod + "initContainers.0.securityContext.runAsUser": 65532, server + "env.4": absent,
+				pod + "initContainers.0.securityContext.runAsUser": 65532,
+				server + "env.4.name":                              "HANODE_CHILD_HIDE",
+				server + "env.5":                                   absent,
 			},
 		},
 		"long responses": {"--set config.gate.stop_timeout=0.5h1m30s500ms", map[string]any{

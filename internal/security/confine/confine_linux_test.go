@@ -171,6 +171,17 @@ func TestForkExec_HidesFilesFromAnOrdinaryUser(t *testing.T) {
 	printed, err := starter.Output()
 	must(t, err)
 	checkFiles(t, dir, string(printed))
+	if canMount(t, starter.SysProcAttr) && strings.Contains(string(printed), "no mount namespace") {
+		t.Errorf("the server has got no mounts:\n%s", printed)
+	}
+}
+
+// canMount reports whether this host gives a process a mount namespace.
+func canMount(t *testing.T, sys *syscall.SysProcAttr) bool {
+	t.Helper()
+	probe := exec.Command("unshare", "--map-root-user", "--mount", "mount", "-t", "tmpfs", "probe", "/dev/shm")
+	probe.SysProcAttr = sys
+	return probe.Run() == nil
 }
 
 func TestForkExec_SaysWhereNoFileCanBeCreated(t *testing.T) {
@@ -178,7 +189,8 @@ func TestForkExec_SaysWhereNoFileCanBeCreated(t *testing.T) {
 	dir, policy := host(t)
 	for _, tryMounts := range []bool{true, false} {
 		printed := runScript(policy, tryMounts, "cd "+dir+"; echo x >new && rm new && echo created")
-		if strings.Contains(printed, "created") == strings.Contains(printed, dir+",") {
+		created := strings.Contains(printed, "created")
+		if created == strings.Contains(printed, dir+",") || tryMounts && canMount(t, nil) && !created {
 			t.Errorf("with mounts %v: %s", tryMounts, printed)
 		}
 	}
