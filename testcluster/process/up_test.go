@@ -118,8 +118,8 @@ func TestUp_KeepsItsData(t *testing.T) {
 	stop()
 }
 
+// TestUp_ConfinesItsServers is not parallel, because the first server of every fleet has the same port.
 func TestUp_ConfinesItsServers(t *testing.T) {
-	t.Parallel()
 	dir := t.TempDir()
 	keepFleetLogs(t, dir)
 	must := func(err error) {
