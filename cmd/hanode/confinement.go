@@ -48,7 +48,7 @@ func confinementOf(o config.Options) *confine.Policy {
 		Readable: []string{filepath.Join(dataDir, serverTLSDir), install.ServerKeyDir(o.NodeID)},
 		Caches:   cacheDirs(o),
 	}
-	// The operator may have put weights or a log into a data directory.
+	// The operator may have put weights or a log into a data directory, or beside the backups.
 	for _, word := range o.Child.Command {
 		path := word[strings.LastIndex(word, "=")+1:]
 		if before, _, hasPlaceholder := strings.Cut(path, "{"); hasPlaceholder {
@@ -57,6 +57,12 @@ func confinementOf(o config.Options) *confine.Policy {
 		isInData := confine.Within(path, dataDir) || confine.Within(path, packagedDataDir)
 		if isInData && !confine.Within(dataDir, filepath.Clean(path)) {
 			policy.Writable = append(policy.Writable, filepath.Clean(path))
+		}
+		for _, store := range backupDirs(o) {
+			if rest, isInStore := strings.CutPrefix(filepath.Clean(path), store+"/"); isInStore {
+				entry, _, _ := strings.Cut(rest, "/") // a program needs its libraries too
+				policy.Writable = append(policy.Writable, filepath.Join(store, entry))
+			}
 		}
 	}
 	return policy
@@ -75,11 +81,7 @@ func hiddenPaths(o config.Options) []string {
 	for _, path := range o.Child.Hide {
 		paths = append(paths, absolute(path))
 	}
-	for _, store := range []string{o.Backup.To, o.Restore.From} {
-		if store = strings.TrimPrefix(store, "file://"); store != "" && !strings.Contains(store, "://") {
-			paths = append(paths, absolute(store))
-		}
-	}
+	paths = append(paths, backupDirs(o)...)
 
 	// The key of the server's own API is no secret from it.
 	ofNode := o
@@ -96,6 +98,16 @@ func hiddenPaths(o config.Options) []string {
 	}
 	slices.Sort(paths)
 	return slices.Compact(paths)
+}
+
+// backupDirs returns the directories on this host that have backups.
+func backupDirs(o config.Options) (dirs []string) {
+	for _, store := range []string{o.Backup.To, o.Restore.From} {
+		if store = strings.TrimPrefix(store, "file://"); store != "" && !strings.Contains(store, "://") {
+			dirs = append(dirs, absolute(store))
+		}
+	}
+	return dirs
 }
 
 // cacheDirs returns the directories in which the server would keep its caches.

@@ -20,7 +20,10 @@ func TestConfinementOf(t *testing.T) {
 	o.S3.CredentialsFile = "/srv/s3"
 	o.Instances = []config.Instance{{KeyFile: "/srv/own-api-key"}}
 	o.Child.Confine = new(true)
-	o.Child.Command = []string{"serve", "--model=/var/lib/hanode/models/{version}.gguf", "/var/lib/hanode", o.TLS.Key}
+	o.Child.Command = []string{
+		"/mnt/backups/venv/bin/serve", "--model=/var/lib/hanode/models/{version}.gguf",
+		"/var/lib/hanode", "/mnt/backups", o.TLS.Key,
+	}
 
 	policy := confinementOf(o)
 	for path, hidden := range map[string]bool{
@@ -36,6 +39,7 @@ func TestConfinementOf(t *testing.T) {
 		"/var/lib/hanode-servers/chat-1/server-tls/key":  false,
 		"/var/lib/hanode/models/v2.gguf":                 false,
 		"/var/cache/hanode/.cache":                       false,
+		"/mnt/backups/venv/lib/torch":                    false,
 		"/srv/own-api-key":                               false,
 		"/etc/hanode/client-keys":                        false,
 		"/dev/nvidiactl":                                 false,

@@ -90,8 +90,12 @@ func Run(ctx context.Context, plan *provision.Plan, o Options) error {
 	if names := plan.SecretVariables(); len(names) > 0 {
 		f.printf("A model server gets these variables only if its model's env sets them: %s", strings.Join(names, ", "))
 	}
+	logs, err := f.createLogs(nodes)
+	if err != nil {
+		return err
+	}
 	for _, n := range nodes {
-		f.start(live, n.ID, n.args(voters(nodes), data.path(nodesDir), archive), f.confinement(n)...)
+		f.start(live, n.ID, n.args(voters(nodes), data.path(nodesDir), archive), f.confinement(n, logs)...)
 	}
 	f.start(live, provision.GateBundleDir, []string{
 		"gate", plan.Path(provision.GateBundleDir), "--listen", o.Listen, "--stop-timeout", "2s",
@@ -146,13 +150,28 @@ func (f *fleet) printf(format string, args ...any) {
 	_, _ = fmt.Fprintf(f.Out, format+"\n", args...)
 }
 
+// createLogs creates the processes' logs, because a server is kept only from files that exist at its
+// start. The rest of that directory may be the user's own.
+func (f *fleet) createLogs(nodes []node) (paths []string, err error) {
+	paths = []string{f.logPath(provision.GateBundleDir)}
+	for _, n := range nodes {
+		paths = append(paths, f.logPath(n.ID))
+	}
+	for _, path := range paths {
+		err = errors.Join(err, os.WriteFile(path, nil, 0o600))
+	}
+	return paths, err
+}
+
+func (f *fleet) logPath(name string) string { return f.plan.Path(logDir, name+".log") }
+
 // confinement returns the variables that keep a node's server from the fleet's secrets and data, and
 // from the operator's contexts.
-func (f *fleet) confinement(n node) []string {
+func (f *fleet) confinement(n node, logs []string) []string {
 	if len(n.Child.Command) == 0 {
 		return nil
 	}
-	hidden := slices.Concat(n.Child.Hide, f.plan.PrivatePaths(n.Child.Command), []string{f.plan.Path(logDir)})
+	hidden := slices.Concat(n.Child.Hide, f.plan.PrivatePaths(n.Child.Command), logs)
 	if dir, err := os.UserConfigDir(); err == nil {
 		hidden = append(hidden, filepath.Join(dir, "hactl"))
 	}
@@ -174,7 +193,7 @@ func (f *fleet) start(ctx context.Context, name string, args []string, env ...st
 // supervise starts a process again if it was killed or stopped. One that fails would only fail
 // again.
 func (f *fleet) supervise(ctx context.Context, name string, args, env []string, started func()) error {
-	log, err := os.Create(f.plan.Path(logDir, name+".log"))
+	log, err := os.Create(f.logPath(name))
 	if err != nil {
 		return err
 	}

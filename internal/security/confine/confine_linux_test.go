@@ -122,7 +122,7 @@ cat /proc/$PPID/root$PWD/data/state.db
 mv data moved && echo has moved
 ln certs/node.key models/link && cat models/link
 echo changed >data/tls/own.key && echo has written
-echo changed >data/state.db
+echo changed >data/state.db && echo has written what will be lost
 [ "$(cat data/tls/own.key certs/ca.pem models/weights)" = ownpublicweights ] || echo lacks its files
 for cache in .cache data/.cache models; do
   mkdir -p $cache/a && echo x >$cache/a/file && mv $cache/a/file $cache && grep -q x $cache/file || echo lacks $cache

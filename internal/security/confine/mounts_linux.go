@@ -48,17 +48,26 @@ func (p Policy) cover() error {
 
 	// A directory comes before what is in it.
 	paths := slices.Compact(slices.Sorted(slices.Values(slices.Concat(p.Hidden, p.Readable, p.Writable))))
+	var covers []string
 	for _, path := range paths {
 		var err error
 		switch isHidden := p.Hides(path); {
 		case isHidden == p.Hides(filepath.Dir(path)):
 		case isHidden:
 			err = coverPath(path)
+			covers = append(covers, path)
 		default:
 			err = attachTree(trees[path], path)
 		}
 		if err != nil {
 			return fmt.Errorf("mount %s: %w", path, err)
+		}
+	}
+
+	// What the server wrote into a cover would be lost without an error.
+	for _, path := range covers {
+		if err := unix.MountSetattr(unix.AT_FDCWD, path, 0, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}); err != nil {
+			return fmt.Errorf("make %s read-only: %w", path, err)
 		}
 	}
 
