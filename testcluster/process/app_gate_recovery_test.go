@@ -63,6 +63,12 @@ func TestReload_AppGateReplacesAHungProcess(t *testing.T) {
 		t.Error("the hung process has not been replaced")
 	}
 
+	killed := servingProcess(t, gate)
+	if err := syscall.Kill(killed, syscall.SIGKILL); err != nil {
+		t.Fatal(err)
+	}
+	f.awaitModels(t, url)
+
 	// The gate is still reloaded and stopped by its first PID.
 	reload()
 	f.awaitModels(t, url)

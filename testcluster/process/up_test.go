@@ -15,8 +15,8 @@ import (
 	"github.com/hastate/hastate/internal/base/proc"
 )
 
+// TestUp_RefusesAnOpenPort is not parallel, because the first server of every fleet has the same port.
 func TestUp_RefusesAnOpenPort(t *testing.T) {
-	t.Parallel()
 	dir := t.TempDir()
 	script := filepath.Join(dir, "run.sh")
 	files := map[string]string{

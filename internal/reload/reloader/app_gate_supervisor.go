@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/hanode/console"
 	"github.com/hastate/hastate/internal/reload"
 )
 
@@ -29,8 +30,8 @@ const (
 	hungProbes = 10
 )
 
-// errHung is why the first process has killed the serving one.
-var errHung = errors.New("the gate has hung")
+// errKilled is the end of a serving process that has hung, or that the kernel has killed for memory.
+var errKilled = errors.New("the gate's serving process was killed")
 
 // standIn runs the serving processes until the gate ends. The listeners must be kept for the next
 // process.
@@ -45,7 +46,7 @@ func (g *appGate) standIn(ctx context.Context) error {
 		err := g.runServing(ctx, restart)
 
 		// systemd has the port, and passes it only to a new main process.
-		if !errors.Is(err, errHung) || underSystemd() || ctx.Err() != nil {
+		if !errors.Is(err, errKilled) || underSystemd() || ctx.Err() != nil {
 			return err
 		}
 
@@ -97,8 +98,8 @@ func (g *appGate) runServing(ctx context.Context, restart <-chan os.Signal) erro
 	select {
 	case err := <-exited:
 		stopProbes()
-		if <-killed {
-			return errHung
+		if <-killed || errors.Is(err, console.ExitError(128+syscall.SIGKILL)) {
+			return errKilled
 		}
 		return err
 	case <-restart:
