@@ -273,8 +273,8 @@ func withLabels(labels, more map[string]string) (all map[string]string, changed 
 	}
 	all = make(map[string]string, len(labels)+len(more))
 	for _, source := range []map[string]string{labels, more} {
-		for name, value := range source { //nolint:modernize // package maps would let a random order in
-			all[name] = value
+		for name, value := range source {
+			all[name] = value //nolint:modernize // package maps would let a random order in
 		}
 	}
 	return all, true

@@ -213,7 +213,8 @@ func TestAttach_Crash(t *testing.T) {
 	from = found.until(t, "ready again", from, isReady)
 	signalTo(t, pidAfter(t, s.dir, "server", first), 9)
 	found.until(t, "failed", from, func(st adapter.Status) bool {
-		return st.Gone && st.State == pb.InstanceState_INSTANCE_STATE_FAILED && strings.Contains(st.Reason, "crash loop")
+		return st.Gone && st.State == pb.InstanceState_INSTANCE_STATE_FAILED &&
+			strings.Contains(st.Reason, "crash loop")
 	})
 }
 

@@ -70,7 +70,8 @@ func TestKey(t *testing.T) {
 	}
 	key.Store("second-key")
 	probe := server.Probe(soon(t))
-	if probe.Reach != Silent || !strings.Contains(probe.Reason, "401") || !strings.Contains(probe.Reason, "api_key_file") {
+	if probe.Reach != Silent || !strings.Contains(probe.Reason, "401") ||
+		!strings.Contains(probe.Reason, "api_key_file") {
 		t.Errorf("with an old key: %+v", probe)
 	}
 	if err := work(); err == nil || strings.Contains(probe.Reason+err.Error(), "first-key") {
@@ -169,7 +170,11 @@ func TestKey_GRPC(t *testing.T) {
 	))
 	grpc_health_v1.RegisterHealthServer(s, health.NewServer())
 	file := keep(t, filepath.Join(t.TempDir(), "key"), "k")
-	if probe := open(t, "grpc-health", Config{Target: listen(t, s), KeyFile: file}).Probe(soon(t)); probe.State != ready {
+	if probe := open(
+		t,
+		"grpc-health",
+		Config{Target: listen(t, s), KeyFile: file},
+	).Probe(soon(t)); probe.State != ready {
 		t.Errorf("got %+v", probe)
 	}
 	if key := <-got; len(key) != 1 || key[0] != "Bearer k" {

@@ -550,8 +550,17 @@ func TestProbe(t *testing.T) {
 				modelText(probe.Models) != c.models ||
 				!strings.Contains(probe.Reason, c.reason) ||
 				probe.Reason == "" {
-				t.Errorf("got reach %v, %v, models %q, reason %q\nwant %v, %v, %q, with %q",
-					probe.Reach, probe.State, modelText(probe.Models), probe.Reason, c.reach, c.state, c.models, c.reason)
+				t.Errorf(
+					"got reach %v, %v, models %q, reason %q\nwant %v, %v, %q, with %q",
+					probe.Reach,
+					probe.State,
+					modelText(probe.Models),
+					probe.Reason,
+					c.reach,
+					c.state,
+					c.models,
+					c.reason,
+				)
 			}
 		})
 	}

@@ -22,7 +22,8 @@ func play(answers *badAnswers, script string) {
 		wait.Elapse(time.Second)
 		request := answeredRequest{
 			Client:      netip.AddrFrom4([4]byte{step[0]}),
-			Fingerprint: uint64(step[1] - '0')}
+			Fingerprint: uint64(step[1] - '0'),
+		}
 		if step[2] == '-' {
 			answers.addError(request, false)
 		} else {

@@ -72,8 +72,9 @@ func TestAdvance_SwitchoverNotDone(t *testing.T) {
 		},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			s := &rolling{history: test.history,
-				t: t,
+			s := &rolling{
+				history: test.history,
+				t:       t,
 				group: &pb.Group{
 					Name:         "g",
 					Epoch:        9,
@@ -81,7 +82,8 @@ func TestAdvance_SwitchoverNotDone(t *testing.T) {
 					Phase:        pb.GroupPhase_GROUP_PHASE_VACANT,
 					DesiredModel: target,
 				},
-				rollout: &pb.Rollout{Group: "g", Phase: pb.RolloutPhase_ROLLOUT_PHASE_RUNNING, Target: target}}
+				rollout: &pb.Rollout{Group: "g", Phase: pb.RolloutPhase_ROLLOUT_PHASE_RUNNING, Target: target},
+			}
 			c, err := New(Config{
 				NodeID: "n1", Term: 1, Nominations: new(atomic.Uint32), State: s, Proposer: s, Peers: s,
 				StoredAt: func(uint64) clock.Instant { return 0 }, Profile: election.Lan,

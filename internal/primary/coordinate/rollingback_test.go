@@ -57,8 +57,9 @@ func (s *rollingBack) Propose(ctx context.Context, cmd *pb.Command) (*pb.Result,
 // keep the next from that. They take turns.
 func TestRollOut_AnotherTakesOver(t *testing.T) {
 	older, newer := &pb.ModelRef{Digest: "sha256:1"}, &pb.ModelRef{Digest: "sha256:2"}
-	s := &rollingBack{asked: make(chan string),
-		t: t,
+	s := &rollingBack{
+		asked: make(chan string),
+		t:     t,
 		group: &pb.Group{
 			Name:         "g",
 			Epoch:        9,
@@ -74,7 +75,8 @@ func TestRollOut_AnotherTakesOver(t *testing.T) {
 			Target:     newer,
 			Previous:   older,
 			Plan:       &pb.RolloutPlan{StepMs: 60_000, WholeMs: 60_000},
-		}}
+		},
+	}
 	c, err := New(Config{ // it does not run: each switchover is refused
 		NodeID:      "n1",
 		Term:        1,

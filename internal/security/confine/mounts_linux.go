@@ -66,7 +66,12 @@ func (p Policy) cover() error {
 
 	// What the server wrote into a cover would be lost without an error.
 	for _, path := range covers {
-		if err := unix.MountSetattr(unix.AT_FDCWD, path, 0, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}); err != nil {
+		if err := unix.MountSetattr(
+			unix.AT_FDCWD,
+			path,
+			0,
+			&unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY},
+		); err != nil {
 			return fmt.Errorf("make %s read-only: %w", path, err)
 		}
 	}
