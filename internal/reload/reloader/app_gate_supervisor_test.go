@@ -10,6 +10,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 func TestAwaitHang(t *testing.T) {
@@ -35,7 +37,7 @@ func TestAwaitHang(t *testing.T) {
 				case 'x':
 					<-probe.Done()
 				case 'p':
-					<-time.After(time.Hour)
+					wait.Elapse(time.Hour)
 				}
 				return outcome != '.'
 			}

@@ -56,7 +56,7 @@ func run(dir string) error {
 		Version: "embedded", DebugConfig: nil, Bind: nil, Logger: slog.New(slog.DiscardHandler),
 		Gate: node.GateConfig{Listen: "127.0.0.1:0", Advertise: "", Certificate: cert, StopTimeout: 0, Settings: gate.Settings{Group: "chat", TLS: cert.Serving()}},
 		Instances: []node.InstanceConfig{{
-			Group: "chat", Address: server.Addr().String(), GRPCAddress: "", Tags: &pb.InstanceTags{}, Version: nil, Open: instance.Open, Capacity: 4, Weight: 1,
+			Group: "chat", Address: server.Addr().String(), GRPCAddress: "", Tags: &pb.InstanceTags{}, Version: nil, Variant: "", Open: instance.Open, Capacity: 4, Weight: 1,
 			Attach:  instance.Config{Kind: instance.KindTCP, Target: server.Addr().String(), Fence: instance.FenceGate},
 			Kill:    func(context.Context, string) error { return nil },
 			Metrics: prometheus.NewCounter(prometheus.CounterOpts{Name: "embedder_total"}),
