@@ -17,7 +17,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -194,10 +194,10 @@ func exampleCluster() (ctx context.Context, endpoints []string, stop func()) {
 		Instances: []node.InstanceConfig{{
 			Group:   "chat",
 			Address: address,
-			Attach: adapter.Config{
-				Kind:   adapter.KindTCP,
+			Attach: instance.Config{
+				Kind:   instance.KindTCP,
 				Target: address,
-				Hooks:  adapter.Hooks{Demote: []string{"true"}},
+				Hooks:  instance.Hooks{Demote: []string{"true"}},
 			},
 		}},
 	})
