@@ -29,7 +29,6 @@ func TestMain(m *testing.M) {
 		case limit.EchoVerb:
 			limit.EchoMain(os.Args[2:])
 			return
-			return
 		case front.BareProxyVerb:
 			front.BareProxyMain(os.Args[2:])
 			return
