@@ -181,7 +181,7 @@ func runNode(ctx context.Context, o config.Options, stdout, stderr io.Writer) er
 	cfg.Bind = r.Bind
 	cfg.ProblemDetails = r.Problems
 	r.Configure(o, cfg.Logger)
-	ctx = r.ShareLeases(r.ShareCounts(ctx))
+	ctx = r.ShareRunID(r.ShareLeases(r.ShareCounts(ctx)))
 	n, err := node.Open(cfg)
 	if err != nil {
 		return errors.Join(err, faults.Close())

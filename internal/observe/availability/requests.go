@@ -11,6 +11,7 @@ import (
 
 	"github.com/hastate/hastate/fsm"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/reload"
 	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -38,6 +39,7 @@ type RequestReporter struct {
 	// Wake connects Finish to Run, which closes each channel that it receives after a report.
 	Wake chan chan struct{}
 
+	// process tells the state machine of a crash: the requests that another one had in flight have failed.
 	process uint64
 	// pending are sent unchanged until they commit, so that the state machine recognizes a retry.
 	pending []*pb.ReportRequests
@@ -47,7 +49,7 @@ type RequestReporter struct {
 
 // Run reports until ctx ends.
 func (r *RequestReporter) Run(ctx context.Context) error {
-	r.process = cmp.Or(r.process, rand.Uint64()) //nolint:gosec // not a secret
+	r.process = cmp.Or(r.process, reload.RunID(ctx), rand.Uint64()) //nolint:gosec // not a secret
 	for {
 		select {
 		case <-ctx.Done():

@@ -4,11 +4,13 @@ package availability
 
 import (
 	"context"
+	"sync"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/reload"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -85,5 +87,43 @@ func TestFailingPrimaryIsDowntime(t *testing.T) {
 		inHistory.GetCause() != failing ||
 		inHistory.GetPlanned() {
 		t.Errorf("history has %v, availability %v", inHistory, r.GetOutages())
+	}
+}
+
+// The last report before a reload can be lost, as in a change of leader.
+func TestRequestsInFlightFailInACrashButNotInAReload(t *testing.T) {
+	l := newTimeline(t, 3)
+	failedAfterReport := func(runID, inFlight uint64) uint64 {
+		r := RequestReporter{
+			NodeID:   "n1",
+			State:    l.m,
+			Take:     func() map[string]*pb.RequestCounts { return nil },
+			InFlight: func() map[string]uint64 { return map[string]uint64{"g": inFlight} },
+			Propose:  func(_ context.Context, cmd *pb.Command) (*pb.Result, error) { return l.apply(cmd), nil },
+			Wake:     make(chan chan struct{}),
+		}
+		ctx, stop := context.WithCancel(reload.WithRunID(t.Context(), runID))
+		var running sync.WaitGroup
+		running.Go(func() { _ = r.Run(ctx) })
+		reported := make(chan struct{})
+		r.Wake <- reported
+		<-reported
+		stop()
+		running.Wait()
+
+		report, err := l.ask(&pb.GetAvailabilityRequest{Group: "g", SinceUnixMs: begin})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return report.GetRequests().GetCounts().GetFailed()
+	}
+
+	failedAfterReport(1, 5)
+	l.now += second
+	if failed := failedAfterReport(1, 3); failed != 0 {
+		t.Errorf("%d requests have failed in a reload", failed)
+	}
+	if failed := failedAfterReport(2, 0); failed != 3 {
+		t.Errorf("%d requests have failed in a crash, want 3", failed)
 	}
 }

@@ -5,9 +5,11 @@
 package reloader
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"os"
 
 	"golang.org/x/sys/unix"
@@ -26,6 +28,12 @@ func (r *Reloader) ShareCounts(ctx context.Context) context.Context {
 		r.log.Info("after a reload, an API key's running requests will not count against its limit", "error", err)
 	}
 	return reload.WithCounts(ctx, counts)
+}
+
+// ShareRunID returns the context for a node whose availability report does not take a reload for a crash.
+func (r *Reloader) ShareRunID(ctx context.Context) context.Context {
+	r.runID = cmp.Or(r.previous.RunID, rand.Uint64()) //nolint:gosec // not a secret
+	return reload.WithRunID(ctx, r.runID)
 }
 
 func (r *Reloader) openCounts() (*reload.SharedCounts, error) {

@@ -94,6 +94,8 @@ type handover struct {
 	// GateServes is set by an application gate that serves until the next one takes over.
 	GateServes bool
 	Watchdog   Watchdog `json:",omitzero"`
+	// RunID is explained at reload.WithRunID.
+	RunID uint64 `json:",omitzero"`
 }
 
 // Reloader takes a node over from the previous process, and passes it to the next.
@@ -108,6 +110,8 @@ type Reloader struct {
 	Environ []string
 	// Watchdog is zero without systemd.
 	Watchdog Watchdog
+	// runID is set by ShareRunID.
+	runID uint64
 	// server is nil unless this node starts its model server.
 	server *child.Child
 	// identity is the serverIdentity of this process.
@@ -395,6 +399,7 @@ func (r *Reloader) start(ctx context.Context, req reloadRequest, checkReply *str
 		Nice:           priority.Original(),
 		Server:         r.released,
 		Watchdog:       r.Watchdog,
+		RunID:          r.runID,
 	}
 	if r.server != nil {
 		h.Spare = r.server.SpareState()
