@@ -27,7 +27,11 @@ func (s *rankServer) OrderRank(ctx context.Context, order *peerpb.OrderRankReque
 	if s.rank == nil {
 		return nil, fmt.Errorf("%w: this node is not configured as a worker", hastate.ErrPrecondition)
 	}
-	return s.rank.Obey(string(transport.Sender(ctx)), order)
+	state, err := s.rank.Obey(string(transport.Sender(ctx)), order)
+	if kind := order.GetIdentifyWeightsOf(); err == nil && kind != "" {
+		state.Weights = s.rank.Weights(ctx, kind)
+	}
+	return state, err
 }
 
 // connectRank links the node with the rank in ctx, if there is one.

@@ -3287,8 +3287,10 @@ type OrderRankRequest struct {
 	Variables []string `protobuf:"bytes,4,rep,name=variables,proto3" json:"variables,omitempty"`
 	// The last start gave wrong answers, so the rank's weights daemon must load its weights again.
 	ReloadWeights bool `protobuf:"varint,5,opt,name=reload_weights,json=reloadWeights,proto3" json:"reload_weights,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// Unless it is empty, the response has the rank's weights. It is the server's preset.
+	IdentifyWeightsOf string `protobuf:"bytes,6,opt,name=identify_weights_of,json=identifyWeightsOf,proto3" json:"identify_weights_of,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *OrderRankRequest) Reset() {
@@ -3356,6 +3358,13 @@ func (x *OrderRankRequest) GetReloadWeights() bool {
 	return false
 }
 
+func (x *OrderRankRequest) GetIdentifyWeightsOf() string {
+	if x != nil {
+		return x.IdentifyWeightsOf
+	}
+	return ""
+}
+
 type OrderRankResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The ID of the last order that took effect. A node that has restarted has a random one.
@@ -3375,7 +3384,9 @@ type OrderRankResponse struct {
 	// Why the rank would not start again; empty if its check passes.
 	CheckFailure string `protobuf:"bytes,8,opt,name=check_failure,json=checkFailure,proto3" json:"check_failure,omitempty"`
 	// With leaving: its node is stopping, so requests get only the time that they get in any stop.
-	Stopping      bool `protobuf:"varint,9,opt,name=stopping,proto3" json:"stopping,omitempty"`
+	Stopping bool `protobuf:"varint,9,opt,name=stopping,proto3" json:"stopping,omitempty"`
+	// The fingerprint of the weights that the rank has loaded; empty if it is unknown, or was not asked for.
+	Weights       string `protobuf:"bytes,10,opt,name=weights,proto3" json:"weights,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3471,6 +3482,13 @@ func (x *OrderRankResponse) GetStopping() bool {
 		return x.Stopping
 	}
 	return false
+}
+
+func (x *OrderRankResponse) GetWeights() string {
+	if x != nil {
+		return x.Weights
+	}
+	return ""
 }
 
 type ReportHealthRequest struct {
@@ -4173,13 +4191,14 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"c\n" +
 	"\x0fReportedProblem\x12-\n" +
 	"\aproblem\x18\x01 \x01(\v2\x13.hastate.v1.ProblemR\aproblem\x12!\n" +
-	"\ffleet_advice\x18\x02 \x01(\tR\vfleetAdvice\"\x9c\x01\n" +
+	"\ffleet_advice\x18\x02 \x01(\tR\vfleetAdvice\"\xcc\x01\n" +
 	"\x10OrderRankRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x19\n" +
 	"\bafter_id\x18\x02 \x01(\tR\aafterId\x12\x18\n" +
 	"\acommand\x18\x03 \x03(\tR\acommand\x12\x1c\n" +
 	"\tvariables\x18\x04 \x03(\tR\tvariables\x12%\n" +
-	"\x0ereload_weights\x18\x05 \x01(\bR\rreloadWeights\"\x83\x02\n" +
+	"\x0ereload_weights\x18\x05 \x01(\bR\rreloadWeights\x12.\n" +
+	"\x13identify_weights_of\x18\x06 \x01(\tR\x11identifyWeightsOf\"\x9d\x02\n" +
 	"\x11OrderRankResponse\x12\x19\n" +
 	"\border_id\x18\x01 \x01(\tR\aorderId\x12\x18\n" +
 	"\arunning\x18\x02 \x01(\bR\arunning\x12\x12\n" +
@@ -4189,7 +4208,9 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\vexit_age_us\x18\x06 \x01(\x03R\texitAgeUs\x12\x16\n" +
 	"\x06output\x18\a \x03(\tR\x06output\x12#\n" +
 	"\rcheck_failure\x18\b \x01(\tR\fcheckFailure\x12\x1a\n" +
-	"\bstopping\x18\t \x01(\bR\bstopping\"\xaf\x01\n" +
+	"\bstopping\x18\t \x01(\bR\bstopping\x12\x18\n" +
+	"\aweights\x18\n" +
+	" \x01(\tR\aweights\"\xaf\x01\n" +
 	"\x13ReportHealthRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12'\n" +
 	"\x0egate_reachable\x18\x02 \x01(\bH\x00R\rgateReachable\x12'\n" +

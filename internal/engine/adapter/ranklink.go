@@ -30,6 +30,8 @@ type Rank interface {
 	Connect(RankNode)
 	// Obey takes an order from the node with the ID sender. It does not wait for the result.
 	Obey(sender string, order *peerpb.OrderRankRequest) (*peerpb.OrderRankResponse, error)
+	// Weights returns the fingerprint of what a worker has loaded, or "". kind is its server's preset.
+	Weights(ctx context.Context, kind string) string
 }
 
 // RankVariable returns the name under which a head's node has a variable for the worker with a rank.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/engine/weights/watcher"
 	"github.com/hastate/hastate/internal/status/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -77,20 +78,29 @@ func (c *Child) noteAnswers(status adapter.Status) {
 	}
 }
 
-// dropSuspectWeights kills the daemon if the server's answers were wrong, because a restart would
-// only map the same memory again. A killed process hands out nothing, so the next start need not wait.
+// dropSuspectWeights kills the daemon if the server's answers were wrong, or if the weights' files have
+// changed, because a restart would only map the same memory again. A killed process hands out nothing,
+// so the next start need not wait.
 func (c *Child) dropSuspectWeights() {
 	c.mu.Lock()
 	suspect := c.weightsAreSuspect
 	c.weightsAreSuspect = false
 	c.head.reloadsWeights = c.head.reloadsWeights || suspect
 	c.mu.Unlock()
-	if !suspect || c.cfg.Daemon == "" {
+	if c.cfg.Daemon == "" {
 		return
 	}
 
-	c.log.Warn("restarting the weights daemon, because the model server's answers were wrong")
-	for _, p := range c.daemonProcesses() {
+	processes := c.daemonProcesses()
+	switch {
+	case suspect:
+		c.log.Warn("restarting the weights daemon, because the model server's answers were wrong")
+	case len(processes) > 0 && watcher.AreNewer(c.cfg.Command, processes[0].PID):
+		c.log.Info("restarting the weights daemon, because the weights' files have changed")
+	default:
+		return
+	}
+	for _, p := range processes {
 		if err := end(p); err != nil {
 			c.log.Warn("cannot kill the weights daemon", "error", err)
 		}

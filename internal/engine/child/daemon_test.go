@@ -4,8 +4,10 @@ package child
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"os/exec"
 	"strings"
 	"syscall"
@@ -15,6 +17,7 @@ import (
 	"github.com/hastate/hastate/internal/engine/tracker"
 	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/status/condition"
+	"github.com/hastate/hastate/internal/testutil/gguf"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -72,6 +75,37 @@ func TestDaemon_ItsExitRestartsTheServer(t *testing.T) {
 			t.Errorf("the history has %+v", event)
 		}
 	}
+}
+
+func TestDaemon_IsRestartedForNewerFiles(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	command := []string{"sh", "--model", dir + "/model.gguf"}
+	writeWeights := func() {
+		if err := os.WriteFile(dir+"/model.gguf", gguf.Tiny(1), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	writeWeights()
+	daemon := startDaemon(t, dir)
+	log := &printed{}
+	c, err := New(Config{Command: command, Mark: dir, Daemon: dir, Logger: slog.New(slog.NewTextHandler(log, nil))})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.dropSuspectWeights()
+	if strings.Contains(log.String(), "restarting") {
+		t.Fatalf("the files have not changed, but: %s", log)
+	}
+
+	wait.Until(t, patience, func() error {
+		writeWeights() // the clock of files is coarse
+		c.dropSuspectWeights()
+		if hasMemory(daemon) {
+			return errors.New("the daemon keeps the old weights")
+		}
+		return nil
+	})
 }
 
 // reciting is an instance that reports some statuses, and then sends on done.

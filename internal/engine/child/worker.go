@@ -132,6 +132,7 @@ func (c *Child) work(ctx context.Context) {
 		if !started {
 			return
 		}
+		c.dropSuspectWeights()
 		if ordered {
 			c.log.Info("the model server was stopped", "reason", how.Reason)
 		} else {

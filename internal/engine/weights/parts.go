@@ -31,6 +31,11 @@ func NewParts(contents map[string]string) Parts {
 	return Parts(query.Encode())
 }
 
+// And returns the parts of both, whose names must differ.
+func (p Parts) And(more Parts) Parts {
+	return Parts(strings.Trim(string(p+"&"+more), "&"))
+}
+
 // difference returns the name of a part that both know and that differs, or "".
 func (p Parts) difference(other Parts) string {
 	if p == other {

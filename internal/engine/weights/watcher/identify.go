@@ -132,10 +132,27 @@ func (w *Watcher) ofLoaded(ctx context.Context, server process, loaded preset.De
 	if source != "" && server.reads(loaded.Source) {
 		model.Parts = server.Parts(ctx, source, func(file string) bool { return !changedSince(file, loadedBy) })
 	}
+	model.Parts = model.Parts.And(w.ofWorkers(ctx))
 	if source == "" || model.Files == "" && model.Reported == "" && model.Parts == "" {
 		return nil
 	}
 	return weights.Identity{model}
+}
+
+// ofWorkers returns a part for the weights of each further rank.
+func (w *Watcher) ofWorkers(ctx context.Context) weights.Parts {
+	if w.cfg.Launcher == nil {
+		return ""
+	}
+	ctx, cancel := context.WithTimeout(ctx, interval)
+	defer cancel()
+	parts := map[string]string{}
+	for i, sum := range w.cfg.Launcher.WorkersWeights(ctx, w.cfg.Attach.Kind) {
+		if sum != "" {
+			parts[fmt.Sprintf("copy of the weights on rank %d", i+1)] = sum
+		}
+	}
+	return weights.NewParts(parts)
 }
 
 // nameOf returns what the operator has called a server's weights. If the node's command leaves that

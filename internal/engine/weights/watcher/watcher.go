@@ -30,6 +30,9 @@ const (
 type Launcher interface {
 	// Launched returns a process that lives as long as the running server, and the server's command.
 	Launched() (pid int, command []string)
+	// WorkersWeights returns the fingerprint, or "", of what each further rank has loaded. kind is the
+	// server's preset.
+	WorkersWeights(ctx context.Context, kind string) []string
 }
 
 // Config says which server a Watcher identifies.

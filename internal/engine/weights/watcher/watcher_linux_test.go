@@ -194,6 +194,39 @@ type launched struct {
 
 func (l launched) Launched() (int, []string) { return l.pid, l.command }
 
+func (launched) WorkersWeights(context.Context, string) []string { return nil }
+
+// head is a server with one further rank.
+type head struct {
+	launched
+	worker launched
+}
+
+func (h head) WorkersWeights(ctx context.Context, kind string) []string {
+	return []string{OfWorker(ctx, kind, h.worker.pid, h.worker.command)}
+}
+
+func TestWatcher_ComparesTheWorkersWeights(t *testing.T) {
+	identify := func(workersSeed uint64) weights.Model {
+		launch := func(h *host, seed uint64) launched {
+			h.write("model.gguf", seed)
+			h.start(h.path("model.gguf"))
+			return launched{h.server.Process.Pid, []string{"run", "--model", h.path("model.gguf")}}
+		}
+		h := newHost(t)
+		h.cfg.Launcher = head{launch(h, 1), launch(newHost(t), workersSeed)}
+		return h.identify()
+	}
+	right := identify(1)
+	if same := identify(1); right.Differs(same) {
+		t.Errorf("%+v differs from %+v", right, same)
+	}
+	wrong := identify(2)
+	if !right.Differs(wrong) || right.Difference(wrong) != `another "copy of the weights on rank 1"` {
+		t.Errorf("%+v does not differ in its worker from %+v", right, wrong)
+	}
+}
+
 func TestWatcher_OnlyTheNodesCommandShowsAPurpose(t *testing.T) {
 	h := newHost(t)
 	h.write("v1.gguf", 1)
