@@ -48,6 +48,9 @@ func (h holders) Drains() *peerpb.DrainsResponse {
 		Warnings:          h.n.backups.Warnings(),
 	}
 	all.Warnings = append(all.Warnings, h.n.certificateWarnings()...)
+	if h.n.cfg.Warnings != nil {
+		all.Warnings = append(all.Warnings, h.n.cfg.Warnings()...)
+	}
 	all.Uptimes = h.n.uptimes()
 	all.ProblemStarts = h.n.trend.ProblemStarts()
 	all.FleetRevision = h.n.cfg.FleetRevision

@@ -96,6 +96,8 @@ type Config struct {
 	Problems func() []string
 	// ProblemDetails is like Problems, but each has a code, evidence and advice.
 	ProblemDetails func() []*pb.Problem
+	// Warnings returns further warnings for the status. It may be nil, and must not block.
+	Warnings func() []string
 	// Logger must not wait for a reader: the end of a lease would.
 	Logger *slog.Logger
 	// Bind opens the listener named "grpc", "http", "api" or "gate". The default is a new TCP

@@ -180,6 +180,7 @@ func runNode(ctx context.Context, o config.Options, stdout, stderr io.Writer) er
 	}
 	cfg.Bind = r.Bind
 	cfg.ProblemDetails = r.Problems
+	cfg.Warnings = r.Warnings
 	r.Configure(o, cfg.Logger)
 	ctx = r.ShareRunID(r.ShareLeases(r.ShareCounts(ctx)))
 	n, err := node.Open(cfg)

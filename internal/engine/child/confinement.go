@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"slices"
+	"strings"
 	"syscall"
 
 	"github.com/prometheus/procfs"
@@ -46,17 +47,27 @@ func takeConfinement() (policy *confine.Policy, err error) {
 	return policy, err
 }
 
-// warnOfEarlierConfinement logs if a running server is not confined as a new one would be. That is no
-// reason to unload a model.
-func (c *Child) warnOfEarlierConfinement(keeper int) {
-	p, err := procfs.NewProc(keeper)
+// AwaitsConfinement reports whether the running server is not confined, although a new one would be. That
+// is no reason to unload a model.
+func (c *Child) AwaitsConfinement() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.now != nil && c.now.awaitsConfinement
+}
+
+// noteEarlierConfinement compares an adopted server's confinement with that of a new one. mu must be held.
+func (c *Child) noteEarlierConfinement() {
+	p, err := procfs.NewProc(c.now.keeper.Pid)
 	if err != nil || c.cfg.Confinement == nil {
 		return
 	}
 	before, _ := p.Environ() // it may be exiting
-	if len(before) > 0 && !slices.Contains(before, c.confinementEnviron()[0]) {
-		c.log.Warn("the model server keeps its earlier access to files until it restarts")
+	if len(before) == 0 || slices.Contains(before, c.confinementEnviron()[0]) {
+		return
 	}
+	c.log.Warn("the model server keeps its earlier access to files until it restarts")
+	confines := func(variable string) bool { return strings.HasPrefix(variable, confinementVariable+"=") }
+	c.now.awaitsConfinement = !slices.ContainsFunc(before, confines)
 }
 
 // forkExec starts the server.

@@ -47,6 +47,8 @@ type life struct {
 	// pipes.
 	output   *os.File
 	released chan struct{}
+	// awaitsConfinement is set if an earlier process has started it without that.
+	awaitsConfinement bool
 }
 
 func newLife(keeper *os.Process, command []string, orders, reports, output *os.File) *life {

@@ -81,7 +81,7 @@ func (c *Child) Adopt(r *Released, pipes []*os.File, keep bool) error {
 	c.now = newLife(keeper, r.Command, pipes[0], pipes[1], pipes[2])
 	c.set(func(s *State) { *s = State{Phase: Running, Life: 1, Model: c.model, adopted: true} })
 	c.history.Adopt(r.History)
-	c.warnOfEarlierConfinement(r.Keeper)
+	c.noteEarlierConfinement()
 	reason := ""
 	c.lastStart = r.LastStart
 	command, _ := c.command()

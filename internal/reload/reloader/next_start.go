@@ -37,6 +37,19 @@ func (r *Reloader) Problems() (problems []*pb.Problem) {
 	return problems
 }
 
+// Warnings implements node.Config.Warnings.
+func (r *Reloader) Warnings() []string {
+	if r.node.Load() == nil || r.server == nil || !r.server.AwaitsConfinement() {
+		return nil
+	}
+	advice := "restart that node"
+	if r.options.InFleet() {
+		advice = fmt.Sprintf("run 'hactl restart %s'", groupOf(r.options))
+	}
+	return []string{fmt.Sprintf("the model server of %s can read its node's key until it restarts: %s",
+		r.options.NodeID, advice)}
+}
+
 // watchNextStart has the binary on disk check the configuration on disk, whenever one of them or
 // the server's program has changed. It does so only in the packaged units, whose next command line
 // is known.
