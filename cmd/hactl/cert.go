@@ -5,6 +5,7 @@ package main
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"io/fs"
 	"path/filepath"
 	"slices"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/fleet/localfleet"
 	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/security/pki"
 )
@@ -105,6 +107,14 @@ advertised host. A node certificate is also valid for loopback and for the name
 }
 
 func (a *app) issueCert(dir string, r pki.Request) error {
+	// A server is kept only from the files that existed when its fleet started.
+	isServersOwn := r.Role == auth.App && len(r.Groups) > 0
+	if !isServersOwn && localfleet.IsRunning(dir) {
+		return adviceError{
+			fmt.Errorf("'hactl up' is running %s, and its model servers could read the new key", dir),
+			"stop it, issue the certificate, and start it again",
+		}
+	}
 	old, oldErr := pki.Read(filepath.Join(dir, r.Name+".pem"))
 	info, err := pki.Issue(dir, r)
 	if errors.Is(err, fs.ErrNotExist) {

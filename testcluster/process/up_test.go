@@ -155,4 +155,9 @@ func TestUp_ConfinesItsServers(t *testing.T) {
 	if !strings.Contains(string(readable), "./run.sh") {
 		t.Errorf("the server cannot read its program, but only:\n%s", readable)
 	}
+
+	issue := runProgram(t, f.env, hactlPath, "cert", "issue", "ann", "--role", "admin", "--dir", dir)
+	if _, err := os.Stat(dir + "/ann.key"); err == nil || !strings.Contains(issue.stderr, "could read the new key") {
+		t.Errorf("an admin's key is issued where the server can read it: %v", issue)
+	}
 }

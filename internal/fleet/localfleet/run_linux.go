@@ -60,6 +60,16 @@ func Lock(dir string) (io.Closer, error) {
 	return lock, nil
 }
 
+// IsRunning reports whether "hactl up" is running a directory.
+func IsRunning(dir string) bool {
+	lock, err := os.Open(dir)
+	if err != nil {
+		return false
+	}
+	defer func() { _ = lock.Close() }() // only locked
+	return errors.Is(syscall.Flock(int(lock.Fd()), syscall.LOCK_SH|syscall.LOCK_NB), syscall.EWOULDBLOCK)
+}
+
 // Run starts the nodes and an application gate, and stops them when ctx ends or one of them fails.
 // The caller holds the Lock.
 func Run(ctx context.Context, plan *provision.Plan, o Options) error {

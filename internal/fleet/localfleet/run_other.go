@@ -17,5 +17,8 @@ var errNeedsLinux = errors.New("nodes run only on Linux")
 // Lock needs Linux.
 func Lock(string) (io.Closer, error) { return nil, errNeedsLinux }
 
+// IsRunning is false without Linux.
+func IsRunning(string) bool { return false }
+
 // Run needs Linux.
 func Run(context.Context, *provision.Plan, Options) error { return errNeedsLinux }
