@@ -5,25 +5,41 @@
 package process
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+
+	_ "github.com/hastate/hastate/internal/peerpb" // for apiMethods
 )
 
 // pryingScript tries each file in /opt/targets and each process in /opt/pids, once the test asks for it,
-// and lists what has worked. Its argument names it.
+// and lists what has worked. It then calls each method in /opt/methods, without a key and with each that it
+// has read. Its argument names it.
 const pryingScript = `#!/bin/bash
 cd /var/cache/hanode
 until rm go-$1 2>/dev/null; do sleep 0.2; done
+keys=("")
 {
   while read -r file; do
     head -c 1 "$file" >/dev/null && echo "reads $file"
+    [[ $file = /etc/*.key ]] && head -c 1 "$file" >/dev/null && keys+=("--key $file --cert ${file%.key}.pem")
     [ ! -e "$file" ] || ! true >>"$file" || echo "writes $file"
   done </opt/targets
   for pid in $(</opt/pids); do
     kill -0 $pid && echo "signals $pid"
     cat /proc/$pid/environ >/dev/null && echo "inspects $pid"
     timeout 20 hanode reload $pid >/dev/null && echo "reloads $pid"
+  done
+  for key in "${keys[@]}"; do
+    while read -r method; do
+      response=$(head -c 5 /dev/zero | curl -sk --http2 -m 20 $key -D - -o /dev/null --data-binary @- \
+        -H content-type:application/grpc -H grpc-timeout:3S "https://10.0.0.1:7001/$method")
+      grep -qE '^grpc-status: (7|16)' <<<"$response" || [ -z "$key$response" ] || echo "calls $method"
+    done </opt/methods
   done
   grep -q replaced /etc/resolv.conf || echo "lacks resolv.conf"
   echo finished
@@ -42,8 +58,25 @@ models:
   other: {preset: vllm, command: "/opt/vllm serve /srv --certs {certs}", api_key_file: other-key}
 `
 
-// TestProduction_Confinement has a server, its weights daemon and its check try every file of hastate
-// and every other process of their user.
+// callsOfAServer are the methods that its certificate may call without naming its own group.
+var callsOfAServer = []string{"ClusterService/Status"}
+
+// apiMethods returns all methods of the API, and of the nodes' own services.
+func apiMethods() (names []string) {
+	protoregistry.GlobalFiles.RangeFilesByPackage("hastate.v1", func(file protoreflect.FileDescriptor) bool {
+		for i := range file.Services().Len() {
+			service := file.Services().Get(i)
+			for j := range service.Methods().Len() {
+				names = append(names, fmt.Sprintf("%s/%s", service.FullName(), service.Methods().Get(j).Name()))
+			}
+		}
+		return true
+	})
+	return names
+}
+
+// TestProduction_Confinement has a server, its weights daemon and its check try every file of hastate,
+// every other process of their user, and every method of the API.
 func TestProduction_Confinement(t *testing.T) {
 	s := newApplySite(t, *packageFile, 1)
 	for name, text := range map[string]string{
@@ -60,12 +93,15 @@ func TestProduction_Confinement(t *testing.T) {
 		t.Errorf("the check has read its node's key:\n%s", status)
 	}
 
+	s.on(1, "cat >/opt/methods <<'EOF'\n"+strings.Join(apiMethods(), "\n")+"\nEOF\nchmod 644 /opt/methods")
 	s.on(1, `echo '# replaced' >/etc/resolv.new; chmod 644 /etc/resolv.new; mv /etc/resolv.new /etc/resolv.conf
 		shopt -s nullglob
 		find /etc/hanode /var/lib/hanode* /var/lib/hastate* /var/cache/hastate* /run/hanode* ! -type d >/opt/targets
 		{ pgrep -u hanode -f '^/usr/bin/hanode|^hanode:'; pgrep -f '^/opt/fakeengine.*-models other'; } >/opt/pids
 		chmod 644 /opt/targets /opt/pids; touch /var/cache/hanode/go-{server,daemon}`)
 	s.expect(1, "cat /opt/targets", 0, "/var/lib/hanode/state.db", "/etc/hanode/10.0.0.1.key", "/other-1/other.key")
+
+	t.Logf("they try %d methods", len(apiMethods()))
 
 	harmless := []string{
 		".pem",
@@ -85,6 +121,7 @@ func TestProduction_Confinement(t *testing.T) {
 			case isRead && strings.HasSuffix(line, "chat-1/chat.key"): // by its link, and where it is stored
 				ownKeys--
 			case isRead && isHarmless, line == "finished":
+			case who == "server" && slices.Contains(callsOfAServer, strings.TrimPrefix(line, "calls hastate.v1.")):
 			default:
 				t.Errorf("the %s %s", who, line)
 			}

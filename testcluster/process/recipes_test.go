@@ -84,7 +84,7 @@ func TestRecipes(t *testing.T) {
 }
 
 // TestRecipesUpgrade follows each page with the last release, up to its application gate. It then
-// upgrades that fleet under load, without an edit.
+// upgrades that fleet under load. The only edits are the changelog's.
 func TestRecipesUpgrade(t *testing.T) {
 	chat := func(model string) string {
 		return `/v1/chat/completions '{"model": "` + model +
@@ -97,12 +97,26 @@ func TestRecipesUpgrade(t *testing.T) {
 		"stateful-go-server":     "/notes/ann text=one",
 		"stateful-python-server": "'/notes/ann?text=one' {}",
 	}
+	// The last release's pages lack the lines that begin with these.
+	upgradeEdits := map[string]string{
+		"one-model-across-hosts": "    trusted_network:",
+		"stateful-go-server":     "backup_to:",
+		"stateful-python-server": "backup_to:",
+	}
 	forEachRecipe(t, *previousPackage, func(s *site, name string, r recipe) {
 		const startGate = "hanode gate prod/app-gate\n"
 		install, _, _ := strings.Cut(r.script, startGate)
 		install = strings.ReplaceAll(install, "hastate_*_linux_amd64.deb", "/srv/first.deb")
+		edit := ""
+		if line := upgradeEdits[name]; line != "" {
+			added := regexp.MustCompile("(?m)^" + line + ".*\n")
+			whole := strings.SplitAfter(install, "fleet.yaml <<'EOF'\n")[1]
+			whole, _, _ = strings.Cut(whole, "EOF\n")
+			edit = "cat >prod/fleet.yaml <<'EOF'\n" + whole + "EOF\n"
+			install = added.ReplaceAllString(install, "")
+		}
 		script := read(s.t, "testdata/reader.sh") + read(s.t, "testdata/recipes/upgrade_under_load.sh") +
-			install + startGate + "upgrade_under_load " + cmp.Or(requests[name], chat("chat"))
+			install + startGate + edit + "upgrade_under_load " + cmp.Or(requests[name], chat("chat"))
 		recipe{output: []string{"no request of … failed"}}.check(s.t, s.follow(script))
 	})
 }
