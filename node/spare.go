@@ -234,7 +234,7 @@ func (n *Node) addOutlook(group string, p *routing.Primary) {
 		if p.Node == "" && condition.WarmsUp(in) && n.answers(in.GetNodeId()) {
 			expectsServer = true
 		}
-		if p.Node == "" && condition.Restarts(in) && n.answers(in.GetNodeId()) {
+		if condition.Restarts(in) && n.answers(in.GetNodeId()) {
 			expectsRestart = true
 		}
 		state := spare.StateOf(in)
@@ -251,7 +251,8 @@ func (n *Node) addOutlook(group string, p *routing.Primary) {
 	if expectsServer || expectsRestart {
 		_, leader := n.Leader()
 		p.Starting = expectsServer && leader != ""
-		p.Restarting = expectsRestart && leader != ""
+		p.AnyRestarting = expectsRestart && leader != ""
+		p.Restarting = p.AnyRestarting && p.Node == ""
 	}
 }
 

@@ -177,6 +177,10 @@ func (h *heldRequest) charge() {
 func (g *Gate) extendHoldIfStarting(call *call) bool {
 	primary := g.cfg.Cluster.Primary(call.Group)
 	awaitsRestart := routing.AwaitsRestart(primary, g.cfg.Limits.HoldTimeIsSet, call.out)
+	if call.resuming() && call.stream.awaitsServer {
+		// To this stream, the servers that work are of no use.
+		awaitsRestart = primary.AnyRestarting && !g.cfg.Limits.HoldTimeIsSet
+	}
 	starting := primary.Starting || (awaitsRestart && !g.mayHaveCausedOutage(call))
 	if starting {
 		starting = call.extendHold()

@@ -77,7 +77,9 @@ func (r *resumable) switchServer(readErr error, rest []byte) error {
 
 	// Give up if the output cannot be continued. If only the last server was unable to continue it,
 	// go on, because the next one may be able to.
-	if obstacle := r.splicer.Obstacle(); obstacle != nil && obstacle.Cause != dialect.CauseServer {
+	obstacle := r.splicer.Obstacle()
+	r.originContinues = obstacle == nil
+	if obstacle != nil && obstacle.Cause != dialect.CauseServer {
 		call.Result.NotResumed = r.splicer.Refusal(obstacle).Error()
 		return &protocol.Failure{Reason: call.Result.NotResumed}
 	}
@@ -255,8 +257,8 @@ func (r *resumable) prepare(dest target, req *http.Request) *protocol.Failure {
 	}
 	if !modelFits && !r.splicer.Restartable() {
 		const reason = "the next model server has another model version, or other weights"
-		if call.balancing != nil && gate.pools[call.Group].HasModel(r.model, call.Info.ModelName) {
-			return protocol.Unavailable(reason) // the stream may only have lost its connection to that server
+		if r.modelMayReturn() {
+			return r.awaitServer(reason)
 		}
 		return r.refuse(reason)
 	}
@@ -274,6 +276,12 @@ func (r *resumable) prepare(dest target, req *http.Request) *protocol.Failure {
 			return protocol.Unavailable("cannot verify that the next model server continues responses: " + err.Error())
 		}
 		r.splicer.SetSupport(support)
+
+		// The servers of a pool may differ in what they continue.
+		originIsBetter := r.originContinues && call.balancing != nil && dest.name(gate.cfg.Node) != r.origin
+		if obstacle := r.splicer.Obstacle(); obstacle != nil && originIsBetter {
+			return r.awaitServer(obstacle.Detail)
+		}
 	}
 
 	// Build the request. An obstacle is permanent, and any other error is worth another attempt.

@@ -70,6 +70,10 @@ type resumable struct {
 	promptChecks promptChecks
 	// nextProbe is the probe on which the last continuation was built, or nil.
 	nextProbe *capability.Probe
+	// originContinues is set if the server at origin could continue the output when that was last lost.
+	originContinues bool
+	// awaitsServer is set while the servers that work cannot continue the stream.
+	awaitsServer bool
 	// unprotected is set while the loss of the server would end the stream.
 	unprotected atomic.Bool
 
@@ -88,6 +92,10 @@ type resumable struct {
 	splicer *splice.Stream
 	// model identifies the model that generated the client's output.
 	model routing.Served
+	// origin is the node of the latest server that has had the stream. It is empty in a hedge.
+	origin string
+	// otherProbes has the probes of other servers for mayStreamCall, by node.
+	otherProbes map[string]*capability.Probe
 	// probe is the pending check of what the current server can continue, or nil.
 	probe *capability.Probe
 	// conversionChannel is nil unless a check of the request's conversion to chat has yet to follow
@@ -149,14 +157,17 @@ func (g *Gate) newResumable(call *call, body []byte) *resumable {
 		call.parsed = func() *dialect.Request { return call.Info.Dialect.Parse(body) }
 	}
 	request := call.parsed()
-	splicer := splice.New(request, splice.Policy{
+	r := &resumable{gate: g, call: call, request: request}
+	r.splicer = splice.New(request, splice.Policy{
 		ReplayOnly: call.Resume == resume.Same,
 		Trust:      call.Resume == resume.Any,
 		Hold:       call.Resume == resume.Always,
 		StreamText: g.cfg.StreamText,
 		VLLM:       g.cfg.Cluster.Kind(call.Group).Name == "vllm",
+
+		MayStreamCall: r.mayStreamCall,
 	})
-	return &resumable{gate: g, call: call, request: request, splicer: splicer}
+	return r
 }
 
 // attach makes the server that has sent res the current one. If the client has no output yet, it
@@ -166,13 +177,15 @@ func (r *resumable) attach(dest target, res *http.Response) {
 	call := r.call
 	req := res.Request
 	r.sent = req
+	r.origin = dest.name(gate.cfg.Node)
+	r.awaitsServer = false
 	call.Result.Fault = nil
 	if r.splicer.Delivered() {
 		return // prepare has checked this server
 	}
 
 	// The output begins at this server. Find out what it can continue, in the background.
-	r.model = call.modelAt(dest.name(gate.cfg.Node))
+	r.model = call.modelAt(r.origin)
 	r.splicer.SetSupport(prefill.Support{})
 	fields := r.splicer.ProbeFields()
 	if fields == "" {

@@ -47,6 +47,8 @@ type Primary struct {
 	Starting bool `json:",omitempty"`
 	// Restarting is set while there is no primary, but a node is restarting a server that has worked.
 	Restarting bool `json:",omitempty"`
+	// AnyRestarting is Restarting, but is also set while there is a primary.
+	AnyRestarting bool `json:",omitempty"`
 	// HasSpare is set if the group has a spare, which starts once the group has no server.
 	HasSpare bool `json:",omitempty"`
 	// SpareFailed is set while there is no primary, and a spare of the group cannot start.

@@ -81,6 +81,11 @@ func (v *Visit) admit(method string) *protocol.Failure {
 	return nil
 }
 
+// Direct is Visit.Address for the gate's own requests on behalf of a client, which need no visit.
+func (s *Server) Direct(request *exchange.Exchange, req *http.Request) {
+	(&Visit{server: s, request: request}).Address(req)
+}
+
 // Address directs a request to the server.
 func (v *Visit) Address(req *http.Request) {
 	req.URL.Host = v.server.Address

@@ -81,7 +81,13 @@ func (s *Stream) mustHold(e *event) bool {
 	// Other output waits if the route asks for that, and if delivering it would leave the response
 	// with neither a restart nor an exact continuation.
 	mayHold := s.policy.Hold && !s.released
-	return mayHold && !s.restartable(received) && !s.continuesExactly(received)
+	return mayHold && !s.restartable(received) && (!s.continuesExactly(received) || s.buffersCall())
+}
+
+// buffersCall reports whether the server has begun a first tool call that Policy.MayStreamCall holds.
+func (s *Stream) buffersCall() bool {
+	allows := s.policy.MayStreamCall
+	return s.discardsCall() && allows != nil && !allows(s.server.received.hasReasoning)
 }
 
 // streamsText reports whether the response's text is exempt from Policy.Hold.

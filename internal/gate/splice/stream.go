@@ -41,6 +41,9 @@ type Policy struct {
 	StreamText bool
 	// VLLM is set if the servers are known to be vLLM, even without a probe.
 	VLLM bool
+	// MayStreamCall is asked before the client gets the start of a tool call that the current server
+	// could continue. reasoning is set if the response has some. If it is nil, the answer is yes.
+	MayStreamCall func(reasoning bool) bool
 }
 
 // Stream is a response as its client sees it. It is not safe for concurrent use.

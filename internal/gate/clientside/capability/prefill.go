@@ -112,6 +112,9 @@ func (p *Probe) reusable(maxAge time.Duration) bool {
 	return p.err == nil && time.Since(p.began) < maxAge
 }
 
+// Failed reports whether a probe that has finished got no result.
+func (p *Probe) Failed() bool { return p.err != nil }
+
 // Support returns the result of a probe that has finished.
 func (p *Probe) Support() prefill.Support { return p.support }
 
