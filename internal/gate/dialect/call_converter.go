@@ -19,8 +19,6 @@ var (
 	ErrCallWhole = errors.New("the interrupted tool call is whole")
 	// ErrUnusableCall means that the server's output is no valid rest of the call.
 	ErrUnusableCall = errors.New("the next model server did not finish the interrupted tool call")
-	// ErrCallAtLimit means that the response has reached its limit before the end of its calls.
-	ErrCallAtLimit = errors.New("the response reached its token limit in a tool call")
 )
 
 var tagPattern = regexp.MustCompile(`<[^<>]+>`)
@@ -54,8 +52,6 @@ type CallConverter struct {
 	repeatsCall bool
 	// announced is the latest call, until the client's events begin it.
 	announced struct{ id, name string }
-	// hasFurtherCall is set once that is another than the interrupted one.
-	hasFurtherCall bool
 	// afterText is set if text has followed it.
 	afterText bool
 	// reason is the finish_reason, once the server has ended its output.
@@ -95,14 +91,14 @@ func (c *CallConverter) Kept() int {
 // Convert returns the framed events for one event of the server. They are valid together with
 // ErrCallWhole, and empty with any other error.
 func (c *CallConverter) Convert(e *Event, data string) (string, error) {
-	if c.finishes {
-		return c.finishCall(e)
+	if c.finishes && c.reason == "" {
+		return c.finishCall(e, data)
 	}
 	return c.followCall(e, data)
 }
 
 // finishCall converts an event with the rest of the interrupted call.
-func (c *CallConverter) finishCall(e *Event) (string, error) {
+func (c *CallConverter) finishCall(e *Event, data string) (string, error) {
 	piece, err := c.argumentsIn(e)
 	if err != nil {
 		return "", err
@@ -124,10 +120,15 @@ func (c *CallConverter) finishCall(e *Event) (string, error) {
 	whole := c.arguments.Whole() && (c.raw || !e.Finish)
 	pending := c.added.String()[c.passed:]
 	switch {
-	case whole && c.hasRightKeys():
+	case whole && (c.raw || c.hasRightKeys()):
 		return c.out.delta(arguments, pending), ErrCallWhole
 	case e.Truncated:
-		return "", ErrCallAtLimit
+		c.reason = "length"
+		events := ""
+		if pending != "" {
+			events = c.out.delta(arguments, pending)
+		}
+		return events + c.ending(e, data), nil
 	case whole, c.arguments.invalid, e.Finish, e.Done:
 		return "", ErrUnusableCall
 	case pending == "", c.mayHaveClosingTag(pending):
@@ -167,7 +168,7 @@ func (c *CallConverter) argumentsIn(e *Event) (string, error) {
 }
 
 // hasRightKeys reports whether the finished call has the arguments that its function requires, and none
-// twice. A server's grammar would have seen to that, but it does not apply to the rest of a call.
+// twice. llama.cpp's grammar would have seen to that, but it does not apply to the rest of a call.
 func (c *CallConverter) hasRightKeys() bool {
 	given := map[string]bool{}
 	for key := range gjson.Parse(c.interrupted.Arguments + c.added.String()).ForEach {
@@ -218,22 +219,25 @@ func (c *CallConverter) followCall(e *Event, data string) (string, error) {
 	}
 
 	switch {
-	case e.Truncated && c.hasFurtherCall && !c.afterText:
-		return "", ErrCallAtLimit // a parser may have closed its arguments
 	case e.Truncated:
 		c.reason = "length"
 	case e.Finish:
 		c.reason = "tool_calls"
 	}
 
-	c.noteUsage(data)
-	switch finished := c.reason != ""; {
-	case c.arguments.invalid, finished && !c.arguments.Whole():
+	if c.arguments.invalid || (c.reason == "tool_calls" && !c.arguments.Whole()) {
 		return "", ErrUnusableCall
-	case e.Done && finished:
-		events.WriteString(c.out.end(c.reason, "", gjson.Parse(c.usage)))
 	}
-	return events.String(), nil
+	return events.String() + c.ending(e, data), nil
+}
+
+// ending returns the client's closing events once the server has sent its own.
+func (c *CallConverter) ending(e *Event, data string) string {
+	c.noteUsage(data)
+	if !e.Done || c.reason == "" {
+		return ""
+	}
+	return c.out.end(c.reason, "", gjson.Parse(c.usage))
 }
 
 // beginCall returns the events that begin the announced call, if there is one.
@@ -243,7 +247,6 @@ func (c *CallConverter) beginCall() string {
 		return ""
 	}
 	c.announced.name = ""
-	c.hasFurtherCall = true
 	c.arguments = Arguments{}
 	c.afterText = false
 	return c.out.call(call.id, call.name)

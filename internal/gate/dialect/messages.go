@@ -221,6 +221,7 @@ func (*messagesWriter) KeepAlive(Prefix, string) string { return "" }
 func (w *messagesWriter) NeedsInputTokens(finished bool) bool { return !finished }
 
 func (w *messagesWriter) Close(p Prefix, finished bool) string {
+	p.Calls = nil // no server continues them
 	w.Switch(p)
 	events := w.stopUnclaimed()
 	if !finished {

@@ -362,7 +362,12 @@ func (w *responsesWriter) NeedsInputTokens(bool) bool { return true }
 
 func (w *responsesWriter) Close(p Prefix, finished bool) string {
 	w.Switch(p)
-	events := w.finishInherited(true)
+	events := ""
+	if last := len(w.items) - 1; !finished && len(p.Calls) > 0 && last >= 0 && w.items[last].open {
+		events = w.finishInherited(false)
+		events += w.items[last].finish("incomplete", w.event)
+	}
+	events += w.finishInherited(true)
 	status, response := endedResponse(
 		set(cmp.Or(w.response, "{}"), "output", w.output()),
 		finished,

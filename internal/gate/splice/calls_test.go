@@ -127,11 +127,8 @@ func TestCalls_TriedAgain(t *testing.T) {
 
 // A call that no server finishes ends in an error, and its client gets no end.
 func TestCalls_Unfinished(t *testing.T) {
-	for events, want := range map[string]error{
-		callChunks(0, `"}`):                                  dialect.ErrUnusableCall,
-		callChunks(0, `", "b": 1, "a": 2}`):                  dialect.ErrUnusableCall,
-		strings.Replace(callsEnd, "tool_calls", "length", 1): dialect.ErrCallAtLimit,
-	} {
+	want := dialect.ErrUnusableCall
+	for _, events := range []string{callChunks(0, `"}`), callChunks(0, `", "b": 1, "a": 2}`)} {
 		s, _ := callStream(callRequest, continuesCalls, callChunks(0, `{"a": "x`))
 		got, err := "", ErrNextStep
 		for try := 0; try < maxUnusable && errors.Is(err, ErrNextStep) && got == ""; try++ {
@@ -140,6 +137,15 @@ func TestCalls_Unfinished(t *testing.T) {
 		if rest, complete := s.End(nil, true); !errors.Is(err, want) || got != "" || len(rest) > 0 || complete {
 			t.Errorf("%v after %s%s", err, got, rest)
 		}
+	}
+}
+
+func TestCalls_LimitInCall(t *testing.T) {
+	s, got := callStream(callRequest, continuesCalls, callChunks(0, `{"a": "x`))
+	_, rest, err := serve(s, callChunks(0, "y ")+strings.Replace(callsEnd, "tool_calls", "length", 1))
+	client := assemble(got + rest)
+	if err != nil || client.arguments != `{"a": "xy ` || !strings.Contains(rest, `"length"`) || !s.Finished() {
+		t.Errorf("%v after %s", err, got+rest)
 	}
 }
 

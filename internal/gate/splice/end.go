@@ -115,8 +115,7 @@ func (s *Stream) EndsIfFull(message string) bool {
 		return hasCurrentChoice && s.choices[s.currentChoice].EndsIfFull(message)
 	}
 	refusedContinuation := s.server.prefilledTokens > 0 && !s.server.contributed
-	// Closing the response would also end a tool call that is not whole.
-	full := refusedContinuation && dialect.IsContextError(message) && !s.delivered.hasCalls
+	full := refusedContinuation && dialect.IsContextError(message)
 	if full {
 		s.truncated = true
 	}

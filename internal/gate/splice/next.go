@@ -109,9 +109,6 @@ func (s *Stream) prepareContinuation(post prefill.Post) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if s.delivered.hasCalls && len(continuation.Body) == 0 {
-		return nil, limitReached
-	}
 	if continuation.Replay {
 		return s.prepareReplay(output), nil
 	}

@@ -84,7 +84,9 @@ func (s *Stream) continuationObstacle(output *shape) *dialect.Obstacle {
 
 // limitObstacle returns an obstacle if the output has finished or used up its tokens, or else nil.
 func (s *Stream) limitObstacle() *dialect.Obstacle {
-	if s.outputEnded || s.request.Exhausted(s.tokens) {
+	// One token of a tool call may have become several events, so only the next server can count those.
+	exhausted := s.request.Exhausted(s.tokens) && !s.delivered.hasCalls
+	if s.outputEnded || exhausted {
 		return limitReached
 	}
 	return nil
