@@ -303,7 +303,12 @@ type GetInfoResponse struct {
 	EngineVersion string       `protobuf:"bytes,2,opt,name=engine_version,json=engineVersion,proto3" json:"engine_version,omitempty"`
 	Capabilities  []Capability `protobuf:"varint,3,rep,packed,name=capabilities,proto3,enum=hastate.v1.Capability" json:"capabilities,omitempty"`
 	// See WatchStatusResponse.clock_us.
-	ClockUs       uint64 `protobuf:"varint,4,opt,name=clock_us,json=clockUs,proto3" json:"clock_us,omitempty"`
+	ClockUs uint64 `protobuf:"varint,4,opt,name=clock_us,json=clockUs,proto3" json:"clock_us,omitempty"`
+	// The requests that the server runs at most once for each Idempotency-Key, as
+	// METHOD:/PATH. In the path, * is one segment, and a final ** is any rest. A gate
+	// adds a key to such a request if it has none, and repeats it on the next primary.
+	// The list must not change while the process runs.
+	Turns         []string `protobuf:"bytes,5,rep,name=turns,proto3" json:"turns,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -364,6 +369,13 @@ func (x *GetInfoResponse) GetClockUs() uint64 {
 		return x.ClockUs
 	}
 	return 0
+}
+
+func (x *GetInfoResponse) GetTurns() []string {
+	if x != nil {
+		return x.Turns
+	}
+	return nil
 }
 
 type WatchStatusRequest struct {
@@ -633,7 +645,11 @@ type PromoteRequest struct {
 	// from its receipt a lease would begin that nobody has. A server refuses a reading
 	// that is ahead of its clock, and a lease that has passed, with FAILED_PRECONDITION.
 	// 0: the server has never said; the lease is counted from the receipt.
-	ClockUs       uint64 `protobuf:"varint,5,opt,name=clock_us,json=clockUs,proto3" json:"clock_us,omitempty"`
+	ClockUs uint64 `protobuf:"varint,5,opt,name=clock_us,json=clockUs,proto3" json:"clock_us,omitempty"`
+	// Set in a renewal while a planned change of the primary waits for the running
+	// requests. The server should end streams that have no end of their own, and still
+	// take the requests that reach it. If the change is canceled, later renewals lack it.
+	Draining      bool `protobuf:"varint,6,opt,name=draining,proto3" json:"draining,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -701,6 +717,13 @@ func (x *PromoteRequest) GetClockUs() uint64 {
 		return x.ClockUs
 	}
 	return 0
+}
+
+func (x *PromoteRequest) GetDraining() bool {
+	if x != nil {
+		return x.Draining
+	}
+	return false
 }
 
 type PromoteResponse struct {
@@ -982,12 +1005,13 @@ const file_hastate_v1_instance_proto_rawDesc = "" +
 	"\n" +
 	"\x19hastate/v1/instance.proto\x12\n" +
 	"hastate.v1\x1a\x17hastate/v1/common.proto\"\x10\n" +
-	"\x0eGetInfoRequest\"\xa7\x01\n" +
+	"\x0eGetInfoRequest\"\xbd\x01\n" +
 	"\x0fGetInfoResponse\x12\x16\n" +
 	"\x06engine\x18\x01 \x01(\tR\x06engine\x12%\n" +
 	"\x0eengine_version\x18\x02 \x01(\tR\rengineVersion\x12:\n" +
 	"\fcapabilities\x18\x03 \x03(\x0e2\x16.hastate.v1.CapabilityR\fcapabilities\x12\x19\n" +
-	"\bclock_us\x18\x04 \x01(\x04R\aclockUs\"5\n" +
+	"\bclock_us\x18\x04 \x01(\x04R\aclockUs\x12\x14\n" +
+	"\x05turns\x18\x05 \x03(\tR\x05turns\"5\n" +
 	"\x12WatchStatusRequest\x12\x1f\n" +
 	"\vinterval_ms\x18\x01 \x01(\rR\n" +
 	"intervalMs\"\xb9\x02\n" +
@@ -1005,13 +1029,14 @@ const file_hastate_v1_instance_proto_rawDesc = "" +
 	"\vLoadRequest\x12*\n" +
 	"\x05model\x18\x01 \x01(\v2\x14.hastate.v1.ModelRefR\x05model\"?\n" +
 	"\fLoadResponse\x12/\n" +
-	"\x05state\x18\x01 \x01(\x0e2\x19.hastate.v1.InstanceStateR\x05state\"\x9e\x01\n" +
+	"\x05state\x18\x01 \x01(\x0e2\x19.hastate.v1.InstanceStateR\x05state\"\xba\x01\n" +
 	"\x0ePromoteRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x19\n" +
 	"\blease_ms\x18\x03 \x01(\rR\aleaseMs\x12*\n" +
 	"\x05model\x18\x04 \x01(\v2\x14.hastate.v1.ModelRefR\x05model\x12\x19\n" +
-	"\bclock_us\x18\x05 \x01(\x04R\aclockUs\"\x89\x01\n" +
+	"\bclock_us\x18\x05 \x01(\x04R\aclockUs\x12\x1a\n" +
+	"\bdraining\x18\x06 \x01(\bR\bdraining\"\x89\x01\n" +
 	"\x0fPromoteResponse\x12/\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x19.hastate.v1.InstanceStateR\x05state\x12*\n" +
 	"\x05model\x18\x02 \x01(\v2\x14.hastate.v1.ModelRefR\x05model\x12\x19\n" +

@@ -17,7 +17,7 @@ _sym_db = _symbol_database.Default()
 from hastate.v1 import common_pb2 as hastate_dot_v1_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19hastate/v1/instance.proto\x12\nhastate.v1\x1a\x17hastate/v1/common.proto\"\x10\n\x0eGetInfoRequest\"y\n\x0fGetInfoResponse\x12\x0e\n\x06\x65ngine\x18\x01 \x01(\t\x12\x16\n\x0e\x65ngine_version\x18\x02 \x01(\t\x12,\n\x0c\x63\x61pabilities\x18\x03 \x03(\x0e\x32\x16.hastate.v1.Capability\x12\x10\n\x08\x63lock_us\x18\x04 \x01(\x04\")\n\x12WatchStatusRequest\x12\x13\n\x0binterval_ms\x18\x01 \x01(\r\"\xee\x01\n\x13WatchStatusResponse\x12(\n\x05state\x18\x01 \x01(\x0e\x32\x19.hastate.v1.InstanceState\x12\x1e\n\x04role\x18\x02 \x01(\x0e\x32\x10.hastate.v1.Role\x12\r\n\x05\x65poch\x18\x03 \x01(\x04\x12$\n\x06models\x18\x04 \x03(\x0b\x32\x14.hastate.v1.ModelRef\x12\x11\n\tin_flight\x18\x05 \x01(\r\x12\x0e\n\x06queued\x18\x06 \x01(\r\x12\x13\n\x0bsteps_total\x18\x07 \x01(\x04\x12\x0e\n\x06reason\x18\x08 \x01(\t\x12\x10\n\x08\x63lock_us\x18\t \x01(\x04\"2\n\x0bLoadRequest\x12#\n\x05model\x18\x01 \x01(\x0b\x32\x14.hastate.v1.ModelRef\"8\n\x0cLoadResponse\x12(\n\x05state\x18\x01 \x01(\x0e\x32\x19.hastate.v1.InstanceState\"w\n\x0ePromoteRequest\x12\r\n\x05group\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\x10\n\x08lease_ms\x18\x03 \x01(\r\x12#\n\x05model\x18\x04 \x01(\x0b\x32\x14.hastate.v1.ModelRef\x12\x10\n\x08\x63lock_us\x18\x05 \x01(\x04\"r\n\x0fPromoteResponse\x12(\n\x05state\x18\x01 \x01(\x0e\x32\x19.hastate.v1.InstanceState\x12#\n\x05model\x18\x02 \x01(\x0b\x32\x14.hastate.v1.ModelRef\x12\x10\n\x08\x63lock_us\x18\x03 \x01(\x04\"h\n\rDemoteRequest\x12\r\n\x05group\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12$\n\x04mode\x18\x03 \x01(\x0e\x32\x16.hastate.v1.DemoteMode\x12\x13\n\x0b\x64\x65\x61\x64line_ms\x18\x04 \x01(\r\":\n\x0e\x44\x65moteResponse\x12(\n\x05state\x18\x01 \x01(\x0e\x32\x19.hastate.v1.InstanceState\"#\n\x0c\x44rainRequest\x12\x13\n\x0b\x64\x65\x61\x64line_ms\x18\x01 \x01(\r\"0\n\rDrainResponse\x12\x11\n\tin_flight\x18\x01 \x01(\r\x12\x0c\n\x04\x64one\x18\x02 \x01(\x08*\x80\x01\n\nCapability\x12\x1a\n\x16\x43\x41PABILITY_UNSPECIFIED\x10\x00\x12\x13\n\x0f\x43\x41PABILITY_LOAD\x10\x01\x12\x14\n\x10\x43\x41PABILITY_DRAIN\x10\x02\x12\x15\n\x11\x43\x41PABILITY_STATUS\x10\x03\x12\x14\n\x10\x43\x41PABILITY_LEASE\x10\x04*\xe8\x01\n\rInstanceState\x12\x1e\n\x1aINSTANCE_STATE_UNSPECIFIED\x10\x00\x12\x17\n\x13INSTANCE_STATE_DOWN\x10\x01\x12\x1a\n\x16INSTANCE_STATE_LOADING\x10\x02\x12\x17\n\x13INSTANCE_STATE_LIVE\x10\x03\x12\x17\n\x13INSTANCE_STATE_WARM\x10\x04\x12\x18\n\x14INSTANCE_STATE_READY\x10\x05\x12\x1b\n\x17INSTANCE_STATE_DRAINING\x10\x06\x12\x19\n\x15INSTANCE_STATE_FAILED\x10\x07*@\n\x04Role\x12\x14\n\x10ROLE_UNSPECIFIED\x10\x00\x12\x10\n\x0cROLE_STANDBY\x10\x01\x12\x10\n\x0cROLE_PRIMARY\x10\x02*W\n\nDemoteMode\x12\x1b\n\x17\x44\x45MOTE_MODE_UNSPECIFIED\x10\x00\x12\x15\n\x11\x44\x45MOTE_MODE_DRAIN\x10\x01\x12\x15\n\x11\x44\x45MOTE_MODE_ABORT\x10\x02\x32\xa7\x03\n\x0fInstanceService\x12\x42\n\x07GetInfo\x12\x1a.hastate.v1.GetInfoRequest\x1a\x1b.hastate.v1.GetInfoResponse\x12P\n\x0bWatchStatus\x12\x1e.hastate.v1.WatchStatusRequest\x1a\x1f.hastate.v1.WatchStatusResponse0\x01\x12\x39\n\x04Load\x12\x17.hastate.v1.LoadRequest\x1a\x18.hastate.v1.LoadResponse\x12\x42\n\x07Promote\x12\x1a.hastate.v1.PromoteRequest\x1a\x1b.hastate.v1.PromoteResponse\x12?\n\x06\x44\x65mote\x12\x19.hastate.v1.DemoteRequest\x1a\x1a.hastate.v1.DemoteResponse\x12>\n\x05\x44rain\x12\x18.hastate.v1.DrainRequest\x1a\x19.hastate.v1.DrainResponse0\x01\x42\x37Z5github.com/hastate/hastate/proto/hastate/v1;hastatev1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19hastate/v1/instance.proto\x12\nhastate.v1\x1a\x17hastate/v1/common.proto\"\x10\n\x0eGetInfoRequest\"\x88\x01\n\x0fGetInfoResponse\x12\x0e\n\x06\x65ngine\x18\x01 \x01(\t\x12\x16\n\x0e\x65ngine_version\x18\x02 \x01(\t\x12,\n\x0c\x63\x61pabilities\x18\x03 \x03(\x0e\x32\x16.hastate.v1.Capability\x12\x10\n\x08\x63lock_us\x18\x04 \x01(\x04\x12\r\n\x05turns\x18\x05 \x03(\t\")\n\x12WatchStatusRequest\x12\x13\n\x0binterval_ms\x18\x01 \x01(\r\"\xee\x01\n\x13WatchStatusResponse\x12(\n\x05state\x18\x01 \x01(\x0e\x32\x19.hastate.v1.InstanceState\x12\x1e\n\x04role\x18\x02 \x01(\x0e\x32\x10.hastate.v1.Role\x12\r\n\x05\x65poch\x18\x03 \x01(\x04\x12$\n\x06models\x18\x04 \x03(\x0b\x32\x14.hastate.v1.ModelRef\x12\x11\n\tin_flight\x18\x05 \x01(\r\x12\x0e\n\x06queued\x18\x06 \x01(\r\x12\x13\n\x0bsteps_total\x18\x07 \x01(\x04\x12\x0e\n\x06reason\x18\x08 \x01(\t\x12\x10\n\x08\x63lock_us\x18\t \x01(\x04\"2\n\x0bLoadRequest\x12#\n\x05model\x18\x01 \x01(\x0b\x32\x14.hastate.v1.ModelRef\"8\n\x0cLoadResponse\x12(\n\x05state\x18\x01 \x01(\x0e\x32\x19.hastate.v1.InstanceState\"\x89\x01\n\x0ePromoteRequest\x12\r\n\x05group\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\x10\n\x08lease_ms\x18\x03 \x01(\r\x12#\n\x05model\x18\x04 \x01(\x0b\x32\x14.hastate.v1.ModelRef\x12\x10\n\x08\x63lock_us\x18\x05 \x01(\x04\x12\x10\n\x08\x64raining\x18\x06 \x01(\x08\"r\n\x0fPromoteResponse\x12(\n\x05state\x18\x01 \x01(\x0e\x32\x19.hastate.v1.InstanceState\x12#\n\x05model\x18\x02 \x01(\x0b\x32\x14.hastate.v1.ModelRef\x12\x10\n\x08\x63lock_us\x18\x03 \x01(\x04\"h\n\rDemoteRequest\x12\r\n\x05group\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12$\n\x04mode\x18\x03 \x01(\x0e\x32\x16.hastate.v1.DemoteMode\x12\x13\n\x0b\x64\x65\x61\x64line_ms\x18\x04 \x01(\r\":\n\x0e\x44\x65moteResponse\x12(\n\x05state\x18\x01 \x01(\x0e\x32\x19.hastate.v1.InstanceState\"#\n\x0c\x44rainRequest\x12\x13\n\x0b\x64\x65\x61\x64line_ms\x18\x01 \x01(\r\"0\n\rDrainResponse\x12\x11\n\tin_flight\x18\x01 \x01(\r\x12\x0c\n\x04\x64one\x18\x02 \x01(\x08*\x80\x01\n\nCapability\x12\x1a\n\x16\x43\x41PABILITY_UNSPECIFIED\x10\x00\x12\x13\n\x0f\x43\x41PABILITY_LOAD\x10\x01\x12\x14\n\x10\x43\x41PABILITY_DRAIN\x10\x02\x12\x15\n\x11\x43\x41PABILITY_STATUS\x10\x03\x12\x14\n\x10\x43\x41PABILITY_LEASE\x10\x04*\xe8\x01\n\rInstanceState\x12\x1e\n\x1aINSTANCE_STATE_UNSPECIFIED\x10\x00\x12\x17\n\x13INSTANCE_STATE_DOWN\x10\x01\x12\x1a\n\x16INSTANCE_STATE_LOADING\x10\x02\x12\x17\n\x13INSTANCE_STATE_LIVE\x10\x03\x12\x17\n\x13INSTANCE_STATE_WARM\x10\x04\x12\x18\n\x14INSTANCE_STATE_READY\x10\x05\x12\x1b\n\x17INSTANCE_STATE_DRAINING\x10\x06\x12\x19\n\x15INSTANCE_STATE_FAILED\x10\x07*@\n\x04Role\x12\x14\n\x10ROLE_UNSPECIFIED\x10\x00\x12\x10\n\x0cROLE_STANDBY\x10\x01\x12\x10\n\x0cROLE_PRIMARY\x10\x02*W\n\nDemoteMode\x12\x1b\n\x17\x44\x45MOTE_MODE_UNSPECIFIED\x10\x00\x12\x15\n\x11\x44\x45MOTE_MODE_DRAIN\x10\x01\x12\x15\n\x11\x44\x45MOTE_MODE_ABORT\x10\x02\x32\xa7\x03\n\x0fInstanceService\x12\x42\n\x07GetInfo\x12\x1a.hastate.v1.GetInfoRequest\x1a\x1b.hastate.v1.GetInfoResponse\x12P\n\x0bWatchStatus\x12\x1e.hastate.v1.WatchStatusRequest\x1a\x1f.hastate.v1.WatchStatusResponse0\x01\x12\x39\n\x04Load\x12\x17.hastate.v1.LoadRequest\x1a\x18.hastate.v1.LoadResponse\x12\x42\n\x07Promote\x12\x1a.hastate.v1.PromoteRequest\x1a\x1b.hastate.v1.PromoteResponse\x12?\n\x06\x44\x65mote\x12\x19.hastate.v1.DemoteRequest\x1a\x1a.hastate.v1.DemoteResponse\x12>\n\x05\x44rain\x12\x18.hastate.v1.DrainRequest\x1a\x19.hastate.v1.DrainResponse0\x01\x42\x37Z5github.com/hastate/hastate/proto/hastate/v1;hastatev1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -25,38 +25,38 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'hastate.v1.instance_pb2', _
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'Z5github.com/hastate/hastate/proto/hastate/v1;hastatev1'
-  _globals['_CAPABILITY']._serialized_start=1092
-  _globals['_CAPABILITY']._serialized_end=1220
-  _globals['_INSTANCESTATE']._serialized_start=1223
-  _globals['_INSTANCESTATE']._serialized_end=1455
-  _globals['_ROLE']._serialized_start=1457
-  _globals['_ROLE']._serialized_end=1521
-  _globals['_DEMOTEMODE']._serialized_start=1523
-  _globals['_DEMOTEMODE']._serialized_end=1610
+  _globals['_CAPABILITY']._serialized_start=1127
+  _globals['_CAPABILITY']._serialized_end=1255
+  _globals['_INSTANCESTATE']._serialized_start=1258
+  _globals['_INSTANCESTATE']._serialized_end=1490
+  _globals['_ROLE']._serialized_start=1492
+  _globals['_ROLE']._serialized_end=1556
+  _globals['_DEMOTEMODE']._serialized_start=1558
+  _globals['_DEMOTEMODE']._serialized_end=1645
   _globals['_GETINFOREQUEST']._serialized_start=66
   _globals['_GETINFOREQUEST']._serialized_end=82
-  _globals['_GETINFORESPONSE']._serialized_start=84
-  _globals['_GETINFORESPONSE']._serialized_end=205
-  _globals['_WATCHSTATUSREQUEST']._serialized_start=207
-  _globals['_WATCHSTATUSREQUEST']._serialized_end=248
-  _globals['_WATCHSTATUSRESPONSE']._serialized_start=251
-  _globals['_WATCHSTATUSRESPONSE']._serialized_end=489
-  _globals['_LOADREQUEST']._serialized_start=491
-  _globals['_LOADREQUEST']._serialized_end=541
-  _globals['_LOADRESPONSE']._serialized_start=543
-  _globals['_LOADRESPONSE']._serialized_end=599
-  _globals['_PROMOTEREQUEST']._serialized_start=601
-  _globals['_PROMOTEREQUEST']._serialized_end=720
-  _globals['_PROMOTERESPONSE']._serialized_start=722
-  _globals['_PROMOTERESPONSE']._serialized_end=836
-  _globals['_DEMOTEREQUEST']._serialized_start=838
-  _globals['_DEMOTEREQUEST']._serialized_end=942
-  _globals['_DEMOTERESPONSE']._serialized_start=944
-  _globals['_DEMOTERESPONSE']._serialized_end=1002
-  _globals['_DRAINREQUEST']._serialized_start=1004
-  _globals['_DRAINREQUEST']._serialized_end=1039
-  _globals['_DRAINRESPONSE']._serialized_start=1041
-  _globals['_DRAINRESPONSE']._serialized_end=1089
-  _globals['_INSTANCESERVICE']._serialized_start=1613
-  _globals['_INSTANCESERVICE']._serialized_end=2036
+  _globals['_GETINFORESPONSE']._serialized_start=85
+  _globals['_GETINFORESPONSE']._serialized_end=221
+  _globals['_WATCHSTATUSREQUEST']._serialized_start=223
+  _globals['_WATCHSTATUSREQUEST']._serialized_end=264
+  _globals['_WATCHSTATUSRESPONSE']._serialized_start=267
+  _globals['_WATCHSTATUSRESPONSE']._serialized_end=505
+  _globals['_LOADREQUEST']._serialized_start=507
+  _globals['_LOADREQUEST']._serialized_end=557
+  _globals['_LOADRESPONSE']._serialized_start=559
+  _globals['_LOADRESPONSE']._serialized_end=615
+  _globals['_PROMOTEREQUEST']._serialized_start=618
+  _globals['_PROMOTEREQUEST']._serialized_end=755
+  _globals['_PROMOTERESPONSE']._serialized_start=757
+  _globals['_PROMOTERESPONSE']._serialized_end=871
+  _globals['_DEMOTEREQUEST']._serialized_start=873
+  _globals['_DEMOTEREQUEST']._serialized_end=977
+  _globals['_DEMOTERESPONSE']._serialized_start=979
+  _globals['_DEMOTERESPONSE']._serialized_end=1037
+  _globals['_DRAINREQUEST']._serialized_start=1039
+  _globals['_DRAINREQUEST']._serialized_end=1074
+  _globals['_DRAINRESPONSE']._serialized_start=1076
+  _globals['_DRAINRESPONSE']._serialized_end=1124
+  _globals['_INSTANCESERVICE']._serialized_start=1648
+  _globals['_INSTANCESERVICE']._serialized_end=2071
 # @@protoc_insertion_point(module_scope)

@@ -64,16 +64,18 @@ class GetInfoRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class GetInfoResponse(_message.Message):
-    __slots__ = ("engine", "engine_version", "capabilities", "clock_us")
+    __slots__ = ("engine", "engine_version", "capabilities", "clock_us", "turns")
     ENGINE_FIELD_NUMBER: _ClassVar[int]
     ENGINE_VERSION_FIELD_NUMBER: _ClassVar[int]
     CAPABILITIES_FIELD_NUMBER: _ClassVar[int]
     CLOCK_US_FIELD_NUMBER: _ClassVar[int]
+    TURNS_FIELD_NUMBER: _ClassVar[int]
     engine: str
     engine_version: str
     capabilities: _containers.RepeatedScalarFieldContainer[Capability]
     clock_us: int
-    def __init__(self, engine: _Optional[str] = ..., engine_version: _Optional[str] = ..., capabilities: _Optional[_Iterable[_Union[Capability, str]]] = ..., clock_us: _Optional[int] = ...) -> None: ...
+    turns: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, engine: _Optional[str] = ..., engine_version: _Optional[str] = ..., capabilities: _Optional[_Iterable[_Union[Capability, str]]] = ..., clock_us: _Optional[int] = ..., turns: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class WatchStatusRequest(_message.Message):
     __slots__ = ("interval_ms",)
@@ -116,18 +118,20 @@ class LoadResponse(_message.Message):
     def __init__(self, state: _Optional[_Union[InstanceState, str]] = ...) -> None: ...
 
 class PromoteRequest(_message.Message):
-    __slots__ = ("group", "epoch", "lease_ms", "model", "clock_us")
+    __slots__ = ("group", "epoch", "lease_ms", "model", "clock_us", "draining")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     LEASE_MS_FIELD_NUMBER: _ClassVar[int]
     MODEL_FIELD_NUMBER: _ClassVar[int]
     CLOCK_US_FIELD_NUMBER: _ClassVar[int]
+    DRAINING_FIELD_NUMBER: _ClassVar[int]
     group: str
     epoch: int
     lease_ms: int
     model: _common_pb2.ModelRef
     clock_us: int
-    def __init__(self, group: _Optional[str] = ..., epoch: _Optional[int] = ..., lease_ms: _Optional[int] = ..., model: _Optional[_Union[_common_pb2.ModelRef, _Mapping]] = ..., clock_us: _Optional[int] = ...) -> None: ...
+    draining: bool
+    def __init__(self, group: _Optional[str] = ..., epoch: _Optional[int] = ..., lease_ms: _Optional[int] = ..., model: _Optional[_Union[_common_pb2.ModelRef, _Mapping]] = ..., clock_us: _Optional[int] = ..., draining: _Optional[bool] = ...) -> None: ...
 
 class PromoteResponse(_message.Message):
     __slots__ = ("state", "model", "clock_us")
