@@ -5,7 +5,7 @@ set -eu
 cd "$(dirname "$0")/.."
 
 programs="make:make git:git curl:curl gcc:gcc chromium:chromium promtool:prometheus systemd-analyze:systemd shellcheck:shellcheck
-  ip:iproute2 nft:nftables e2fsck:e2fsprogs haproxy:haproxy nginx:nginx openssl:openssl jq:jq keepalived:keepalived
+  ip:iproute2 nft:nftables e2fsck:e2fsprogs haproxy:haproxy nginx:nginx openssl:openssl jq:jq pgrep:procps keepalived:keepalived
   mmdebstrap:mmdebstrap tcsh:tcsh fish:fish zsh:zsh"
 if [ "${1:-}" = release ]; then
   programs="$programs containerd:containerd runc:runc /usr/lib/cni/bridge:containernetworking-plugins
