@@ -84,7 +84,7 @@ func (p *program) work() evidence.Work {
 	}
 	age := time.Since(p.waitingSince) + time.Nanosecond
 	return evidence.Work{
-		Requests: 1, Busy: true, Waiting: 1, LongestWait: age, Unanswered: age,
+		Requests: 1, Busy: true, LongestWait: age, Unanswered: age,
 		CPU: p.cpu, Stalled: p.stalled.Load(),
 	}
 }

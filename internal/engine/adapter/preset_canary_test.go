@@ -91,7 +91,7 @@ func TestPreset_EveryRequestFails(t *testing.T) {
 				Stall:  adapter.Stall{Prefill: time.Hour, Idle: 200 * time.Millisecond},
 				Canary: adapter.Canary{Interval: 50 * time.Millisecond},
 			}))
-			w.until(t, "a passed canary", func(st adapter.Status) bool { return st.Suspicion.Canaries > 0 })
+			w.until(t, "canaries", func(adapter.Status) bool { return e.Requests().Finished > 1 })
 			if err := e.SetFault(fakeengine.Fault{Broken: "*"}); err != nil {
 				t.Fatal(err)
 			}

@@ -169,9 +169,8 @@ func (w *watching) isQuiet(now time.Time) bool {
 
 // differs reports whether a status says more than other counts.
 func differs(a, b Status) bool {
-	silenceDiffers := (a.Suspicion.Unresponsive > 0) != (b.Suspicion.Unresponsive > 0)
 	stallDiffers := (a.Suspicion.Stuck > 0) != (b.Suspicion.Stuck > 0)
-	if silenceDiffers || stallDiffers || a.Suspicion.Doubtful != b.Suspicion.Doubtful {
+	if stallDiffers || a.Suspicion.Doubtful != b.Suspicion.Doubtful {
 		return true
 	}
 	return a.State != b.State || a.Cause != b.Cause || a.Code != b.Code || a.Reason != b.Reason ||

@@ -23,10 +23,8 @@ type Work struct {
 	Requests int
 	// Busy is set while one of them, or a request that warms the cache, needs the model.
 	Busy bool
-	// Waiting counts those that need the model, and wait for its next output. An open stream of
-	// anything but tokens does not count, because it may be quiet for any time.
-	Waiting int
-	// LongestWait is the longest of their waits.
+	// LongestWait is the longest wait of those for the model's next output. An open stream of anything
+	// but tokens does not count, because it may be quiet for any time.
 	LongestWait time.Duration
 	// TextWait is the longest wait for generated text, which needs the CPU all the time.
 	TextWait time.Duration
@@ -75,12 +73,22 @@ type Work struct {
 	GoodAnswers uint64
 	// TokenTime is the time per token of its latest answers, or 0.
 	TokenTime time.Duration
+	// Slowdown compares its time per token with that of the model's other servers.
+	Slowdown Slowdown
 
 	// CPU says whether the server's processes compute.
 	CPU CPU
 	// Replaceable reports whether another server of the group could take its requests. If it is
 	// nil, that is unknown.
 	Replaceable Condition
+}
+
+// Slowdown says how many times as long as its peers a server takes per token. 0 is unknown.
+type Slowdown struct {
+	// Streams goes by the time between events.
+	Streams float64
+	// Responses goes by the time of responses that are not streamed.
+	Responses float64
 }
 
 // Memory is what a server that swaps its models has in memory. The names lack the tag "latest".
@@ -133,8 +141,8 @@ const (
 	CPUBusy
 )
 
-// Suspicion is what the health checks hold against a server that is still READY, and what limits
-// their view of it.
+// Suspicion is the tracker's verdict on a server that is still READY. Gates act on it, and add no
+// judgment of their own.
 type Suspicion struct {
 	// Doubtful is set if new requests are better off at another server. That needs no proof.
 	Doubtful bool
@@ -145,22 +153,13 @@ type Suspicion struct {
 	OnlyStreams bool
 	// LongestAnswered is the longest wait that has ever ended well on this model.
 	LongestAnswered time.Duration
-	// Engine names the engine that stands still, or is empty.
-	Engine string
 	// PartlyIdle is set if one of its engines has no requests while another has a queue. That
 	// queue then does not show that the server is full.
 	PartlyIdle bool
-	// Unresponsive is how long it has certainly responded to nothing, not even to health checks. It
-	// is 0 for the first moments.
-	Unresponsive time.Duration
-	// HasCanary is set if canaries can show that it works.
-	HasCanary bool
-	// Canaries counts those that have passed.
-	Canaries uint64
+	// Slowdown is how many times slower than its peers it is, if that is far slower. Otherwise it is 0.
+	Slowdown float64
 	// Slowed is set if Wrong is only about its speed.
 	Slowed bool
-	// Garbled is set if Wrong is about the text of its answers.
-	Garbled bool
 	// ShouldYield is set if the server is Stuck, and should give up the role of primary.
 	ShouldYield bool
 	// Wrong says what is wrong with its answers. It is empty unless the server is ejected for that.

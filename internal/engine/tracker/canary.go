@@ -37,8 +37,6 @@ type canary struct {
 	missed int
 	// missedError is the error of the first of them.
 	missedError string
-	// passes counts those that have passed.
-	passes uint64
 	// retest is set if a canary of someone else got an error.
 	retest bool
 
@@ -182,7 +180,6 @@ func IsErrorResponse(err error) bool {
 
 func (t *Tracker) canaryPassed() {
 	t.canary.unsupported = ""
-	t.canary.passes++
 	t.baseline.CanaryPassed = true
 	t.fault.endErrors()
 	t.noteSuccess()

@@ -219,28 +219,22 @@ func (t *Tracker) suspicion() evidence.Suspicion {
 	suspicion := evidence.Suspicion{
 		Doubtful:   t.isDoubtful(),
 		Stuck:      t.streamsHaveStopped(),
-		HasCanary:  t.canariesCanRun(),
-		Canaries:   t.canary.passes,
+		Slowdown:   t.slowdown(),
 		PartlyIdle: t.counters.latest.Queued > 0 && t.hasIdleEngine(),
 		Slowed:     t.fault.code == condition.Slow,
-		Garbled:    t.fault.code == condition.WrongAnswers,
 		Wrong:      t.fault.describe(),
 		Failing:    judgeErrors(t.work.Errors),
 		Streaks:    t.work.Streaks,
 
 		LongestAnswered: t.baseline.LongestAnswered,
 	}
-	if t.unresponsive() {
-		suspicion.Unresponsive = t.silence() - t.cfg.Interval
-	}
 
-	engine, stall := t.ejectedEngine()
+	_, stall := t.ejectedEngine()
 	if t.stalled() {
 		stall = t.stall
 	}
 	suspicion.OnlyStreams = suspicion.Stuck > 0 && !stall.ejected
 	if stall.ejected {
-		suspicion.Engine = engine
 		suspicion.Stuck = t.now - stall.since
 		suspicion.ShouldYield = t.work.ShouldYield && !t.mayRunJob()
 	}

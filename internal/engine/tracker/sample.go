@@ -19,6 +19,9 @@ const (
 	slowFactor = 8
 	// minSlowToken is the time per token below which no server is slow: that may be noise.
 	minSlowToken = 50 * time.Millisecond
+	// A server is far slower than its peers at these multiples of their time per token. Whole responses
+	// vary more than the events of a stream.
+	slowStreams, slowResponses = 3, 5
 )
 
 // samples is what is known about samples, which are canaries of several tokens. What clients get is
@@ -189,4 +192,18 @@ func (t *Tracker) isSlow(tokenTime time.Duration) bool {
 func (t *Tracker) slowReason() string {
 	return fmt.Sprintf("it takes over %d times as long per token as before, which was %v",
 		slowFactor, t.baseline.TokenTime.Round(time.Millisecond/10))
+}
+
+// slowdown returns how many times slower than its peers the server is, or 0 if it is not far slower.
+// It goes by the most exact measure that they share.
+func (t *Tracker) slowdown() float64 {
+	switch measured := t.work.Slowdown; {
+	case t.swap.active: // its peers may be running smaller models
+		return 0
+	case measured.Streams >= slowStreams:
+		return measured.Streams
+	case measured.Streams == 0 && measured.Responses >= slowResponses:
+		return measured.Responses
+	}
+	return 0
 }

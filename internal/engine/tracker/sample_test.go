@@ -93,3 +93,25 @@ func TestWrongAnswers(t *testing.T) {
 		}
 	})
 }
+
+func TestSpeed_BesidePeers(t *testing.T) {
+	for measured, want := range map[evidence.Slowdown]float64{
+		{Streams: 4}:               4,
+		{Streams: 2}:               0,
+		{Responses: 4}:             0,
+		{Responses: 6}:             6,
+		{Streams: 1, Responses: 6}: 0,
+	} {
+		w := counting(t)
+		w.seen.Slowdown = measured
+		w.stays(ok, time.Minute, nil)
+		if got := w.Decision().Suspicion.Slowdown; got != want {
+			t.Errorf("with %+v, the slowdown is %v, want %v", measured, got, want)
+		}
+
+		w.Swaps(evidence.Memory{})
+		if got := w.Decision().Suspicion.Slowdown; got != 0 {
+			t.Errorf("a server that may have a larger model has the slowdown %v", got)
+		}
+	}
+}

@@ -29,8 +29,6 @@ type stall struct {
 	// waitedAt is when one was last seen waiting.
 	waitedAt time.Duration
 	ejected  bool
-	// readmitted is set if it was ejected, and has got another chance.
-	readmitted bool
 	// beganIdle is set if the server certainly had no work of clients when the stall began.
 	beganIdle bool
 	// excusedAt is when a client last waited for work that the server may be doing, or 0.
@@ -57,7 +55,6 @@ func (s *stall) expire(now time.Duration) {
 	case rest >= forgetAfter:
 		*s = stall{}
 	case rest >= readmitAfter:
-		s.readmitted = s.readmitted || s.ejected
 		s.ejected = false
 		s.restart = false
 	}
@@ -129,9 +126,6 @@ func (t *Tracker) requestsShowStall() bool {
 	if work.CPU == evidence.CPUIdle {
 		stopped = max(stopped, work.TextWait)
 	}
-	if t.stall.readmitted {
-		stopped = waited
-	}
 	return t.withoutProgress(stopped) >= t.ejectLimit() || waited >= t.waitLimit()
 }
 
@@ -155,8 +149,7 @@ func (t *Tracker) streamsHaveStopped() time.Duration {
 func (t *Tracker) isDoubtful() bool {
 	refuses := t.clients.refusedAt >= t.clients.outputAt && t.within(t.clients.refusedAt, doubtTime)
 	fails := t.work.LastFailed && t.within(t.clients.badAnswerAt, doubtTime)
-	isUntested := !t.warm && t.work.Waiting > 0
-	return t.within(t.stall.waitedAt, doubtTime) || isUntested || t.unresponsive() || refuses || fails
+	return t.within(t.stall.waitedAt, doubtTime) || t.unresponsive() || refuses || fails
 }
 
 // mayBePrompt reports whether the stall may be a request that has had no output yet.

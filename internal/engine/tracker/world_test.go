@@ -145,14 +145,12 @@ func (w *world) streams() {
 
 // pauses is an interval in which that stream gets none.
 func (w *world) pauses() {
-	w.seen.Waiting = 1
 	w.seen.LongestWait += interval
 	w.seen.StreamPause += interval
 }
 
 // isHeldBack is pauses for a stream with tools.
 func (w *world) isHeldBack() {
-	w.seen.Waiting = 1
 	w.seen.LongestWait += interval
 	w.seen.ToolPause += interval
 }
@@ -161,7 +159,6 @@ func (w *world) isHeldBack() {
 func (w *world) waits() {
 	w.seen.Requests = 1
 	w.seen.Busy = true
-	w.seen.Waiting = 1
 	w.seen.LongestWait += interval
 	w.seen.Unanswered += interval
 }

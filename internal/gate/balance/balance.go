@@ -24,6 +24,15 @@ const (
 	doubtFactor = 4
 )
 
+// The penalties divide the weight of a degraded server. The rest of its traffic shows when it
+// recovers.
+const (
+	// slowPenalty is the least for a slow server. One that is very slow gets twice its slowdown.
+	slowPenalty = 8
+	// failingPenalty is for a server that fails its requests.
+	failingPenalty = 32
+)
+
 // Report is what a gate says about its model server. Gates exchange it as JSON.
 type Report struct {
 	// Accepting is set if the server takes new requests, and Draining if running ones should move.
@@ -61,6 +70,10 @@ type Report struct {
 	Wrong bool `json:"wrong,omitempty"`
 	// Slowed is set if that is only for its speed.
 	Slowed bool `json:"slowed,omitempty"`
+	// Failing is set if nearly all of its requests fail.
+	Failing bool `json:"failing"`
+	// Slowdown is evidence.Suspicion.Slowdown.
+	Slowdown float64 `json:"slowdown,omitempty"`
 	// StoresNothing is set if the server is known to ignore "store" in Responses requests.
 	StoresNothing bool `json:"stores_nothing"`
 	// Incoming is set if a rollout is moving the group to this server's version.
@@ -105,13 +118,22 @@ func (r Report) ChangedFrom(old Report) bool {
 type Server struct {
 	Node string
 	Report
-	// Degraded is set by MarkDegraded. It says what is wrong, or is empty.
-	Degraded string
-	// penalty then divides its weight.
-	penalty float64
 }
 
-func (s Server) penalized(value float64) float64 { return value / max(1, s.penalty) }
+// penalty is what divides the server's weight, by the verdict of its health checks.
+func (r Report) penalty() float64 {
+	switch {
+	case r.Failing:
+		return failingPenalty
+	case r.Slowdown > 0:
+		return max(slowPenalty, 2*r.Slowdown)
+	}
+	return 1
+}
+
+func (r Report) isDegraded() bool { return r.penalty() > 1 }
+
+func (r Report) penalized(value float64) float64 { return value / r.penalty() }
 
 // Key identifies a conversation.
 type Key = [sha256.Size]byte
@@ -138,12 +160,12 @@ func byPreference(servers []Server, key Key) func(a, b Server) int {
 // degraded server, which may fail at once and never be busy, stays first if it is, and otherwise
 // comes last.
 func Even(servers []Server) {
-	if len(servers) == 0 || servers[0].Degraded != "" {
+	if len(servers) == 0 || servers[0].isDegraded() {
 		return
 	}
 	bySize := !slices.ContainsFunc(servers, func(s Server) bool { return s.Window == 0 })
 	load := func(s Server) float64 {
-		if s.Degraded != "" {
+		if s.isDegraded() {
 			return math.Inf(1)
 		}
 		running := float64(s.Running)
@@ -160,7 +182,7 @@ func Even(servers []Server) {
 
 // Spill keeps the order of servers, but puts the degraded ones last.
 func Spill(servers []Server) {
-	slices.SortStableFunc(servers, func(a, b Server) int { return cmp.Compare(b.penalized(1), a.penalized(1)) })
+	slices.SortStableFunc(servers, func(a, b Server) int { return cmp.Compare(a.penalty(), b.penalty()) })
 }
 
 // share is the part of the servers' load that s should have: by capacity if all are known, or else

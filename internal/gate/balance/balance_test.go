@@ -13,7 +13,6 @@ func three(a, b, c Report) []Server {
 	for i := range servers {
 		servers[i].Weight = max(1, servers[i].Weight)
 	}
-	MarkDegraded(servers)
 	return servers
 }
 
@@ -94,24 +93,29 @@ func TestReserve_IgnoresAMomentaryQueue(t *testing.T) {
 	}
 }
 
-func TestMarkDegraded(t *testing.T) {
-	fast, slow, failing := Report{
-		Event: 20 * time.Millisecond,
-	}, Report{Event: 80 * time.Millisecond}, Report{Failing: true}
+func TestSlowdown(t *testing.T) {
+	fast := Report{Event: 20 * time.Millisecond}
+	slow := Report{Event: 80 * time.Millisecond}
 	for name, c := range map[string]struct {
 		servers []Server
-		want    bool
+		want    float64
 	}{
-		"slow":              {three(slow, fast, fast), true},
-		"one fast peer":     {three(slow, slow, fast), false},
-		"idle peers":        {three(slow, Report{}, Report{}), false},
-		"excused by weight": {three(slow, Report{Pace: fast.Pace, Weight: 3}, Report{}), false},
-		"all fail":          {three(failing, failing, failing), false},
+		"slow":              {three(slow, fast, fast), 4},
+		"one fast peer":     {three(slow, slow, fast), 1},
+		"idle peers":        {three(slow, Report{}, Report{}), 0},
+		"excused by weight": {three(slow, Report{Pace: fast.Pace, Weight: 4}, Report{}), 1},
 	} {
-		Spill(c.servers)
-		if (c.servers[2].Node == "a") != c.want {
-			t.Errorf("%s: %v", name, c.servers)
+		if got := Slowdown(c.servers, c.servers[0]); got.Streams != c.want {
+			t.Errorf("%s: %+v, want %v", name, got, c.want)
 		}
+	}
+}
+
+func TestSpill_PutsDegradedServersLast(t *testing.T) {
+	servers := three(Report{Failing: true}, Report{Slowdown: 4}, Report{})
+	Spill(servers)
+	if got := servers[0].Node + servers[1].Node + servers[2].Node; got != "cba" {
+		t.Errorf("the order is %s", got)
 	}
 }
 

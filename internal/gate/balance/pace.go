@@ -4,10 +4,11 @@ package balance
 
 import (
 	"cmp"
-	"fmt"
 	"math"
 	"slices"
 	"time"
+
+	"github.com/hastate/hastate/internal/engine/evidence"
 )
 
 const (
@@ -16,23 +17,11 @@ const (
 	sampleAge              = 2 * time.Minute
 	// latestSamples is how many of them Pace.Latest goes by.
 	latestSamples = 2
-	// A server is slow at these multiples of its peers' time per token. Whole responses vary more
-	// than events.
-	slowEvents, slowResponses = 3, 5
 	// A shorter time per token than this is noise.
 	minEvent = 2 * time.Millisecond
 )
 
-// The penalties divide the weight of a degraded server. The rest of its traffic shows when it
-// recovers.
-const (
-	// slowPenalty is the least for a slow server. One that is very slow gets twice its slowdown.
-	slowPenalty = 8
-	// failingPenalty is for a server that fails its requests.
-	failingPenalty = 32
-)
-
-// Pace is how well a server has done recently. Zero times are unknown.
+// Pace is how fast a server has been recently. Zero times are unknown.
 type Pace struct {
 	// Event is the median time between two events of a stream.
 	Event time.Duration `json:"event_ns"`
@@ -41,8 +30,6 @@ type Pace struct {
 	// Latest is the time per token of the last two samples, whichever is less. It shows a change
 	// before a median does.
 	Latest time.Duration `json:"latest_ns,omitempty"`
-	// Failing is set if its health checks find that nearly all of its requests fail.
-	Failing bool `json:"failing"`
 }
 
 // Meter measures the times of a Pace. The caller synchronizes it.
@@ -111,42 +98,12 @@ func (s *Samples) median(now time.Time) time.Duration {
 	return max(1, values[len(values)/2])
 }
 
-// MarkDegraded marks the servers that fail, or are far slower than most of their peers.
-func MarkDegraded(servers []Server) {
-	someWork := slices.ContainsFunc(servers, func(s Server) bool { return !s.Failing })
-	for i, s := range servers {
-		if s.Failing && someWork {
-			servers[i].Degraded = "fails its requests"
-			servers[i].penalty = failingPenalty
-			continue
-		}
-
-		factor := farSlowerBy(servers, s)
-		if factor == 0 {
-			continue
-		}
-		servers[i].Degraded = fmt.Sprintf("is %.0f times slower than its peers", factor)
-		servers[i].penalty = max(slowPenalty, 2*factor)
+// Slowdown compares a server's pace with that of the other servers.
+func Slowdown(servers []Server, s Server) evidence.Slowdown {
+	return evidence.Slowdown{
+		Streams:   slowdown(servers, s, func(p Pace) time.Duration { return p.Event }),
+		Responses: slowdown(servers, s, func(p Pace) time.Duration { return p.Token }),
 	}
-}
-
-// farSlowerBy returns how many times slower a server is than its peers, or 0 if it is not far
-// slower. It goes by the most exact measure that they share.
-func farSlowerBy(servers []Server, s Server) float64 {
-	if s.Swaps {
-		return 0 // its peers may be running smaller models
-	}
-	threshold := float64(slowEvents)
-	factor := slowdown(servers, s, func(p Pace) time.Duration { return p.Event })
-	if factor == 0 {
-		threshold = slowResponses
-		factor = slowdown(servers, s, func(p Pace) time.Duration { return p.Token })
-	}
-
-	if factor < threshold {
-		return 0
-	}
-	return factor
 }
 
 // slowdown is the median ratio of a server's time to that of its peers, or 0. A lower weight

@@ -204,17 +204,3 @@ func TestSwap_NoServerIsWarmed(t *testing.T) {
 		}
 	})
 }
-
-func TestSwap_ALargerModelIsNoSlowServer(t *testing.T) {
-	report := func(perEvent time.Duration) balance.Report {
-		return balance.Report{Weight: 1, Swaps: true, Event: perEvent}
-	}
-	servers := []balance.Server{
-		{Node: "n1", Report: report(time.Second)},
-		{Node: "n2", Report: report(20 * time.Millisecond)},
-	}
-	balance.MarkDegraded(servers)
-	if servers[0].Degraded != "" {
-		t.Error("n1", servers[0].Degraded)
-	}
-}

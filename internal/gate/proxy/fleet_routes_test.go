@@ -484,7 +484,9 @@ func TestFleet_HealthChecksSeeStatelessPaths(t *testing.T) {
 			wait.Elapse(time.Second)
 			waiting := 0
 			for _, node := range f.nodes {
-				waiting += node.Gate.Work("churn").Waiting
+				if node.Gate.Work("churn").LongestWait > 0 {
+					waiting++
+				}
 			}
 			if waiting != want {
 				f.t.Errorf("%s: %d requests wait for the engine, want %d", path, waiting, want)

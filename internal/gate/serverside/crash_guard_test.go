@@ -289,7 +289,7 @@ func TestCrashGuard_ABrokenServerBlamesNoRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newCrashingPool(t, func(c *proxy.Config) {
 			c.Instances[0].Status = func() serverside.InstanceStatus {
-				return serverside.InstanceStatus{Suspicion: evidence.Suspicion{Garbled: true}}
+				return serverside.InstanceStatus{Suspicion: evidence.Suspicion{Wrong: "its answers are empty"}}
 			}
 		})
 		entry := p.witness(t, "w1")

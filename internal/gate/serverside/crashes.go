@@ -41,7 +41,7 @@ type crashes struct {
 	graceUntil time.Time
 	// wasDown is set if the health checks have found the server down since it last got a request.
 	wasDown bool
-	// isBroken is set while it is ejected for wrong answers. Its node may then kill it, and the requests
+	// isBroken is set while it is ejected for its answers. Its node may then kill it, and the requests
 	// that came meanwhile are not the cause.
 	isBroken bool
 	// inTurn is the suspect that has started last, until it has ended its turn. It may be nil.
@@ -110,7 +110,7 @@ func (c *crashes) noteStatus(status InstanceStatus) {
 	defer c.mu.Unlock()
 	now := time.Now()
 	c.wasDown = c.wasDown || status.Failed
-	c.isBroken = status.Suspicion.Garbled
+	c.isBroken = status.Suspicion.Wrong != ""
 	c.showsQueue = status.Steps > 0 && !status.Coarse
 	if status.Queued > 0 && c.whoseTurn(now) != nil {
 		c.startedAt = now

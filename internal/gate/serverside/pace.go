@@ -4,15 +4,38 @@ package serverside
 
 import (
 	"bytes"
+	"cmp"
 	"io"
 	"net/http"
 	"time"
 
+	"github.com/hastate/hastate/internal/engine/evidence"
+	"github.com/hastate/hastate/internal/gate/balance"
 	"github.com/hastate/hastate/internal/gate/exchange"
 )
 
-// measure records the server's pace from a response, so that gates can tell if it is much slower
-// than its peers.
+// NotePeers records the latest reports of the pool's servers, with which the health checks compare this
+// one. It keeps the slice. s may be nil.
+func (s *Server) NotePeers(servers []balance.Server) {
+	if s == nil {
+		return
+	}
+	s.peers.Store(&servers)
+	for _, server := range servers {
+		s.noteAnsweredAfter(server.LongestAnswered)
+	}
+}
+
+// slowdown returns evidence.Work.Slowdown.
+func (s *Server) slowdown(pace balance.Pace) evidence.Slowdown {
+	peers := s.peers.Load()
+	if peers == nil {
+		return evidence.Slowdown{}
+	}
+	return balance.Slowdown(*peers, balance.Server{Node: s.gate.cfg.Node, Weight: cmp.Or(s.Weight, 1), Pace: pace})
+}
+
+// measure records the server's pace from a response.
 func (v *Visit) measure(res *http.Response) {
 	if res.StatusCode != http.StatusOK {
 		return

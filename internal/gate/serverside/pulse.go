@@ -61,7 +61,9 @@ func (s *Server) Work() evidence.Work {
 	if status.Failed {
 		s.slots.meter = balance.Meter{} // the next process has its own speed
 	}
-	work.TokenTime = s.slots.meter.Pace(now).Latest
+	pace := s.slots.meter.Pace(now)
+	work.TokenTime = pace.Latest
+	work.Slowdown = s.slowdown(pace)
 	return work
 }
 
@@ -96,7 +98,6 @@ func waitsForEngine(attempt *exchange.Attempt) bool {
 func addWait(work *evidence.Work, attempt *exchange.Attempt, now time.Time) {
 	info := &attempt.Request.Info
 	waited := waitOf(attempt, now)
-	work.Waiting++
 	work.LongestWait = max(work.LongestWait, waited)
 
 	uploaded := attempt.Request.Upload.LastProgress(now)

@@ -23,11 +23,9 @@ const (
 func (s *Server) Report() balance.Report {
 	report := s.reportWithoutPace()
 	if s != nil {
-		failing := s.status().Suspicion.Failing.Failed > 0
 		s.slots.mu.Lock()
 		defer s.slots.mu.Unlock()
 		report.Pace = s.slots.meter.Pace(time.Now())
-		report.Failing = failing
 	}
 	return report
 }
@@ -51,6 +49,8 @@ func (s *Server) reportWithoutPace() balance.Report {
 		OnlyStreams:   status.Suspicion.OnlyStreams,
 		Slowed:        status.Suspicion.Slowed,
 		Wrong:         status.Suspicion.Wrong != "",
+		Failing:       status.Suspicion.Failing.Failed > 0,
+		Slowdown:      status.Suspicion.Slowdown,
 
 		LongestAnswered: status.Suspicion.LongestAnswered,
 	}

@@ -121,6 +121,8 @@ type Server struct {
 	capacityWanted chan struct{}
 	// offer is what the server last said that it can serve, or nil.
 	offer atomic.Pointer[balance.Offer]
+	// peers has the latest reports of the servers of its pool, or is nil.
+	peers atomic.Pointer[[]balance.Server]
 	// pooled is set once a gate has balanced over the server.
 	pooled atomic.Bool
 	// storesNothing is set if the server is known to keep no responses.

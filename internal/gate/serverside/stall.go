@@ -61,16 +61,16 @@ func (v *Visit) noteAnswered() {
 	server := v.server
 	now := time.Now()
 	v.crash.firstOutput = now
-	server.NoteAnsweredAfter(min(now.Sub(v.attempt.SentAt()), now.Sub(v.request.Upload.LastProgress(now))))
+	server.noteAnsweredAfter(min(now.Sub(v.attempt.SentAt()), now.Sub(v.request.Upload.LastProgress(now))))
 	if v.request.Length > server.largestAnswered.Load() && !server.status().stalled() {
 		server.largestAnswered.Store(v.request.Length)
 	}
 }
 
-// NoteAnsweredAfter records how long a request has waited for this server or another of its model,
-// with a good end. s may be nil.
-func (s *Server) NoteAnsweredAfter(wait time.Duration) {
-	for s != nil {
+// noteAnsweredAfter records how long a request has waited for this server or another of its model,
+// with a good end.
+func (s *Server) noteAnsweredAfter(wait time.Duration) {
+	for {
 		longest := s.longestAnswered.Load()
 		if int64(wait) <= longest || s.longestAnswered.CompareAndSwap(longest, int64(wait)) {
 			return

@@ -107,9 +107,7 @@ func (p *Pool) Refresh(now time.Time) (active bool) {
 	p.refreshed = now
 
 	servers := p.Servers()
-	for _, server := range servers {
-		p.local.NoteAnsweredAfter(server.LongestAnswered)
-	}
+	p.local.NotePeers(servers)
 	p.pollRound(servers, active)
 	p.updateUsualSize(len(servers), elapsed)
 	p.updateAverageLoad(balance.Load(servers)+queued, elapsed)

@@ -160,7 +160,6 @@ func (p *Pool) Servers() []balance.Server {
 		// Servers with other weights are no substitute.
 		servers = append(p.leastTroubled(only(troubled, p.isInsider)), servers...)
 	}
-	balance.MarkDegraded(servers)
 	return servers
 }
 

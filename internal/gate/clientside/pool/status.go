@@ -34,14 +34,15 @@ func (p *Pool) Problems() []problem.Problem {
 
 	for i, server := range servers {
 		subject := problem.Server(p.group, server.Node)
-		if server.Degraded != "" {
-			code, advice := problem.ServerSlow, "check that host, or lower its --instance-weight"
-			if server.Failing {
-				code, advice = problem.ServerErrors, "check its log"
-			}
-			problems = append(problems, problem.New(code, subject,
-				"the model server of group %s on %s %s, and gets fewer balanced requests",
-				p.group, server.Node, server.Degraded).Fix("%s", advice))
+		const degraded = "the model server of group %s on %s %s, and gets fewer balanced requests"
+		switch {
+		case server.Failing && slices.ContainsFunc(servers, func(s balance.Server) bool { return !s.Failing }):
+			problems = append(problems, problem.New(problem.ServerErrors, subject,
+				degraded, p.group, server.Node, "fails its requests").Fix("check its log"))
+		case server.Slowdown > 0:
+			slower := fmt.Sprintf("is %.0f times slower than its peers", server.Slowdown)
+			problems = append(problems, problem.New(problem.ServerSlow, subject,
+				degraded, p.group, server.Node, slower).Fix("check that host, or lower its --instance-weight"))
 		}
 		isLast := i == len(servers)-1 // it has no server to spill over to
 		if p.spills && server.Capacity == 0 && !isLast {
