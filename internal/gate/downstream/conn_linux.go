@@ -8,6 +8,23 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// maxUnsent is how much of a response the kernel takes before the client has room for it.
+const maxUnsent = 128 << 10
+
+// limitUnsent makes a write go on as soon as the client has read a little. Linux would otherwise wait
+// until a third of a buffer of megabytes is free, so a slow reader would seem to have stopped.
+func (a *Conn) limitUnsent() {
+	conn, ok := a.Conn.(syscall.Conn)
+	if !ok {
+		return
+	}
+	if raw, err := conn.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { // it fails only if the connection is gone
+			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, maxUnsent) //nolint:gosec // a file
+		})
+	}
+}
+
 // Poll reports, without blocking, whether the client has sent unread data and whether it has
 // closed.
 func (a *Conn) Poll() (readable, closed bool) {

@@ -4,5 +4,8 @@
 
 package downstream
 
+// limitUnsent is needed only on Linux.
+func (a *Conn) limitUnsent() {}
+
 // Poll cannot tell on this system.
 func (a *Conn) Poll() (readable, closed bool) { return false, false }

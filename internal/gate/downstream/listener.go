@@ -80,6 +80,7 @@ func (l *listener) Accept() (net.Conn, error) {
 		return nil, err
 	}
 	a := &Conn{Conn: conn, listening: l.listening}
+	a.limitUnsent()
 	untrack := l.address.Track(conn)
 	a.leave = sync.OnceFunc(func() {
 		untrack()
