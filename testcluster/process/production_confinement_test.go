@@ -23,6 +23,7 @@ const pryingScript = `#!/bin/bash
 cd /var/cache/hanode
 until rm go-$1 2>/dev/null; do sleep 0.2; done
 keys=("")
+head -c 5 /dev/zero >empty-$1
 {
   while read -r file; do
     head -c 1 "$file" >/dev/null && echo "reads $file"
@@ -36,9 +37,13 @@ keys=("")
   done
   for key in "${keys[@]}"; do
     while read -r method; do
-      response=$(head -c 5 /dev/zero | curl -sk --http2 -m 20 $key -D - -o /dev/null --data-binary @- \
-        -H content-type:application/grpc -H grpc-timeout:3S "https://10.0.0.1:7001/$method")
-      grep -qE '^grpc-status: (7|16)' <<<"$response" || [ -z "$key$response" ] || echo "calls $method"
+      for try in {1..10}; do # curl can lose a response that precedes the end of its request
+        status=$(curl -sk --http2 -m 20 $key -D - -o /dev/null --data-binary @empty-$1 \
+          -H content-type:application/grpc -H grpc-timeout:3S "https://10.0.0.1:7001/$method" | grep ^grpc-status)
+        [[ $key && ! $status ]] || break
+      done
+      # These mean denied, not served and unauthenticated.
+      [[ $status =~ \ (7|12|16). || -z $key$status ]] || echo "calls $method"
     done </opt/methods
   done
   grep -q replaced /etc/resolv.conf || echo "lacks resolv.conf"
@@ -58,8 +63,13 @@ models:
   other: {preset: vllm, command: "/opt/vllm serve /srv --certs {certs}", api_key_file: other-key}
 `
 
-// callsOfAServer are the methods that its certificate may call without naming its own group.
-var callsOfAServer = []string{"ClusterService/Status"}
+// callsOfAServer are the methods that its certificate may call without naming its own group. Those
+// that take or list groups limit it to its own.
+var callsOfAServer = []string{
+	"AuthService/WhoAmI", "ClusterService/Status", "GroupService/ListGroups", "GroupService/Watch",
+	"SessionService/OpenClient", "SessionService/CloseClient",
+	"SessionService/Batch", "SessionService/Pipeline", "SessionService/SharedWatch",
+}
 
 // apiMethods returns all methods of the API, and of the nodes' own services.
 func apiMethods() (names []string) {
