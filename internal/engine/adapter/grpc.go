@@ -41,6 +41,8 @@ type grpcInstance struct {
 	// verified is the newest epoch whose promotion was verified: a repeated
 	// Promote of it finds the server READY, or DRAINING.
 	verified uint64
+	// lease is the length of the newest lease that the server was sent.
+	lease time.Duration
 	// reading is the newest that is known of the server's clock, and readAt when it
 	// came; 0 if none is.
 	reading uint64
@@ -145,6 +147,7 @@ func (g *grpcInstance) getInfo(ctx context.Context, client pb.InstanceServiceCli
 		Engine:        text(resp.GetEngine()),
 		EngineVersion: text(resp.GetEngineVersion()),
 		Capabilities:  resp.GetCapabilities(),
+		Turns:         resp.GetTurns(),
 	}
 	if status.Code(err) == codes.Unimplemented {
 		info = Info{Engine: KindGRPC}

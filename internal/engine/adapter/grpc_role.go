@@ -24,13 +24,17 @@ func (g *grpcInstance) Promote(ctx context.Context, p Promotion) (*pb.ModelRef, 
 	}
 	ctx, cancel := retry.DefaultTimeout(ctx, DefaultPromoteTimeout)
 	defer cancel()
+	g.mu.Lock()
+	g.lease = p.Lease
+	g.mu.Unlock()
 	call, cancelCall := p.serverContext(ctx, g.cfg.Timeout)
 	resp, err := client.Promote(call, &pb.PromoteRequest{
-		Group:   p.Group,
-		Epoch:   p.Epoch,
-		LeaseMs: uint32(p.Lease.Milliseconds()),
-		Model:   g.asReported(p.Model),
-		ClockUs: p.Clock,
+		Group:    p.Group,
+		Epoch:    p.Epoch,
+		LeaseMs:  uint32(p.Lease.Milliseconds()),
+		Model:    g.asReported(p.Model),
+		ClockUs:  p.Clock,
+		Draining: p.Draining,
 	})
 	cancelCall()
 	g.heardClock(resp.GetClockUs())

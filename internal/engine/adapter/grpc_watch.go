@@ -141,6 +141,11 @@ func (g *grpcInstance) session(ctx context.Context, emit func(event) bool) (err 
 	emit = func(e event) bool {
 		word = word || e.kind == heard
 		e.status.Disconnects = g.disconnects.Load()
+		if info.Has(pb.Capability_CAPABILITY_LEASE) && e.status.Role != pb.Role_ROLE_STANDBY {
+			g.mu.Lock()
+			e.lease = g.lease
+			g.mu.Unlock()
+		}
 		return pass(e)
 	}
 	if info.Has(pb.Capability_CAPABILITY_STATUS) {

@@ -59,6 +59,8 @@ type Info struct {
 	Engine        string
 	EngineVersion string
 	Capabilities  []pb.Capability
+	// Turns are the patterns of the requests that the server runs once for each Idempotency-Key.
+	Turns []string
 }
 
 // Has reports whether the server declared a capability.
@@ -130,6 +132,8 @@ type Promotion struct {
 	// Timeout is the time that the server or its hook gets. The call's deadline should be later, so
 	// that the result can be verified. With 0, that time is taken from the deadline.
 	Timeout time.Duration
+	// Draining is set in a renewal while a planned change of the primary waits for the server's work.
+	Draining bool
 }
 
 // serverContext bounds the server's part of a promotion. probe is the timeout of the verification.

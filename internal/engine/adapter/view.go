@@ -23,6 +23,8 @@ type event struct {
 	kind eventKind
 	// status is set with heard.
 	status Status
+	// lease is set with heard if the server is a primary that times its lease.
+	lease time.Duration
 	// reason is set with the others.
 	reason string
 }
@@ -48,6 +50,8 @@ type view struct {
 	failAfter int
 
 	last Status
+	// lease is the last event's. The server may be silent for that long, whatever failAfter says.
+	lease time.Duration
 	// known: the server has answered since the start or since it was gone.
 	known bool
 	// ready: it has been READY since then. Until that, "not ready" means that it
@@ -80,6 +84,7 @@ func (v *view) take(e event, now time.Time) {
 	switch e.kind {
 	case heard:
 		v.last = e.status
+		v.lease = e.lease
 		v.known = true
 		v.gone = false
 		v.silence = 0
@@ -120,7 +125,7 @@ func (v *view) status(now time.Time) Status {
 	}
 
 	st := v.last
-	isDown := v.silence > time.Duration(v.failAfter)*v.interval
+	isDown := v.silence > max(time.Duration(v.failAfter)*v.interval, v.lease)
 	if !isDown && v.silence <= silentAfter*v.interval {
 		if v.reason != "" {
 			st.Reason = text("retrying: " + v.reason)

@@ -121,6 +121,17 @@ func TestView_StoodStill(t *testing.T) {
 	}
 }
 
+func TestView_APrimaryMayBeSilentForItsLease(t *testing.T) {
+	v, now := &view{interval: 10 * time.Millisecond, failAfter: 3}, time.Now()
+	v.take(event{kind: heard, status: Status{State: stReady}, lease: time.Second}, now)
+	if st := watched(v, now, time.Second); st.State != stReady {
+		t.Errorf("within its lease: %+v", st)
+	}
+	if st := watched(v, now.Add(time.Second), v.interval); st.State != stDown {
+		t.Errorf("after its lease: %+v", st)
+	}
+}
+
 func TestTail(t *testing.T) {
 	out := &tail{limit: 8}
 	for _, s := range []string{"abc", "defgh", "ij", strings.Repeat("x", 20) + "12345678"} {

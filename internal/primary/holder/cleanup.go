@@ -105,9 +105,11 @@ func (m *machine) afterCleanupDemote(now clock.Instant, e evDemoted) {
 	m.cleanup.retryAt = now.Add(retry.Delay(m.cleanup.tries, firstRetry, lastRetry))
 	m.cleanup.tries++
 
-	// Kill the instance as a last resort, unless the gate fences it.
+	// Kill the instance as a last resort, unless the gate fences it. One that times its lease and does
+	// not respond is left to its watchdog.
 	retryIsFutile := m.cleanup.tries >= cleanupTries || demoteUnsupported(e.err)
-	if m.canKill && !m.gateFences && retryIsFutile {
+	mayBePaused := m.unresponsive() && m.info.Has(pb.Capability_CAPABILITY_LEASE)
+	if m.canKill && !m.gateFences && retryIsFutile && !mayBePaused {
 		m.cleanup.call = m.nextCall()
 		m.cleanup.killing = true
 		m.cleanup.neededAgain = false

@@ -43,8 +43,9 @@
 //   - A grant is taken up only if this process consented to its nomination.
 //   - Once the holder has ended a lease, it never acts under that epoch again.
 //   - Release is proposed, and a Fence is confirmed, only after the instance has been silenced:
-//     demoted, killed, or certainly gone. If the gate is the fence (Requests.Fences), the role
-//     STANDBY silences it, because the gate cancels its requests.
+//     demoted, killed, certainly gone, or unresponsive past the end of every lease that it was told
+//     to time. If the gate is the fence (Requests.Fences), the role STANDBY silences it, because the
+//     gate cancels its requests.
 //
 // # Restarts
 //

@@ -101,6 +101,9 @@ type (
 		refresh bool
 		// timerEnd is the end of the lease as the instance was told it.
 		timerEnd clock.Instant
+		// timerBound is timerEnd if the call was sent with a reading of the instance's clock. It holds
+		// even if the call has failed, and reaches the instance later.
+		timerBound clock.Instant
 		// late is set if too little of the lease was left to call the instance.
 		late bool
 	}
@@ -158,6 +161,8 @@ type (
 		timeout time.Duration
 		// refresh is set if the call only extends the lease timer of a promoted instance.
 		refresh bool
+		// draining tells the instance that the lease is to end once its work has.
+		draining bool
 	}
 	// actCancelPromote cancels the Promote call in flight.
 	actCancelPromote struct{}

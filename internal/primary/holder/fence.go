@@ -113,7 +113,7 @@ func (m *machine) scheduleSilencing(now clock.Instant) {
 // mayKill reports whether the instance may be killed at the end of the current lease. If the gate
 // is the fence, only an instance that lost the lease because it has failed may.
 func (m *machine) mayKill() bool {
-	if !m.canKill {
+	if !m.canKill || m.fence.timedOut {
 		return false
 	}
 	if !m.gateFences {
@@ -149,6 +149,12 @@ func (m *machine) gone(now clock.Instant) bool {
 func (m *machine) tickFencing(now clock.Instant) {
 	if m.gone(now) {
 		m.markSilenced(now)
+		return
+	}
+	if m.fence.timedOut && !m.hold.promoting && now >= m.hold.timerBound {
+		// Its own timer has stopped it. It is a candidate again once it has confirmed that.
+		m.markSilenced(now)
+		m.markUnclean(m.lease.Epoch())
 		return
 	}
 

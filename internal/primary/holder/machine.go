@@ -215,6 +215,9 @@ type hold struct {
 
 	// timerEnd is when the instance's own lease timer expires, or never if it has none.
 	timerEnd clock.Instant
+	// timerBound is when that timer expires at the latest, even if each Promote call that has
+	// returned without an answer reaches the instance. It is 0 if the instance shows no clock.
+	timerBound clock.Instant
 	// refreshAt is when Promote is repeated to extend that timer.
 	refreshAt clock.Instant
 	// repromoteAt is when Promote is repeated after a reconnection, or never.
@@ -244,6 +247,9 @@ type fence struct {
 	promoteFailed bool
 	// unhealthy is set if the instance's own trouble ends the lease. It is then killed sooner.
 	unhealthy bool
+	// timedOut is set if the lease ends because an instance that times it has stopped responding.
+	// That instance is not killed: its own timer silences it.
+	timedOut bool
 	// superseded is set if the log has moved past the epoch, so that there is nothing to release.
 	superseded bool
 	// waiters are the IDs of the Fence requests that wait until the instance is silent.
@@ -439,6 +445,9 @@ func (m *machine) nextWakeFencing() clock.Instant {
 	}
 	if !m.fence.killing {
 		at = min(at, m.fence.killAt)
+	}
+	if m.fence.timedOut && !m.hold.promoting {
+		at = min(at, m.hold.timerBound)
 	}
 	if m.status.Gone && !m.hold.promoting {
 		// This is the first instant at which gone trusts the report.

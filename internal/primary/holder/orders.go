@@ -56,13 +56,19 @@ func (l *loop) callPromote(ctx context.Context, act actPromote) evPromoted {
 			"cannot read the instance's clock in time: the latest reading is %v old, and the lease has %v left",
 			age.Round(time.Millisecond), left.Round(time.Millisecond),
 		)
+	case ctx.Err() != nil && act.refresh:
+		ev.err = ctx.Err() // reading the clock has used up the call's time
 	default:
+		if reading != 0 {
+			ev.timerBound = timerEnd
+		}
 		ev.model, ev.err = l.sendPromote(ctx, act, Promotion{
-			Group: l.cfg.Group,
-			Epoch: ev.epoch,
-			Lease: serverLease,
-			Clock: reading,
-			Model: act.model,
+			Group:    l.cfg.Group,
+			Epoch:    ev.epoch,
+			Lease:    serverLease,
+			Clock:    reading,
+			Model:    act.model,
+			Draining: act.draining,
 		})
 	}
 	return ev

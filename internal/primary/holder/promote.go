@@ -44,6 +44,7 @@ func (e evPromoted) apply(m *machine, now clock.Instant) {
 	}
 	m.hold.promoting = false
 	m.hold.promoteReturnedAt = now
+	m.hold.timerBound = max(m.hold.timerBound, e.timerBound)
 	switch m.phase {
 	case phasePromoting:
 		m.afterFirstPromote(now, e)
@@ -154,6 +155,7 @@ func (m *machine) tickServing(now clock.Instant) {
 	}
 	if now >= m.hold.timerEnd {
 		m.fence.unhealthy = true
+		m.fence.timedOut = m.hold.stopsByItself()
 		m.abortAndRelease(now, "the instance's lease timer expired: no Promote renewal reached the instance")
 		return
 	}

@@ -76,6 +76,9 @@ func (e evRenewed) apply(m *machine, now clock.Instant) {
 // hasTimer reports whether the instance times the lease itself, and stops when that expires.
 func (h *hold) hasTimer() bool { return h.timerEnd != never }
 
+// stopsByItself reports whether that timer is certain to have expired at timerBound.
+func (h *hold) stopsByItself() bool { return h.hasTimer() && h.timerBound != 0 }
+
 // apply stores the instance's description, which may arrive after its promotion.
 func (e evInfo) apply(m *machine, now clock.Instant) {
 	m.info = e.info
@@ -110,11 +113,12 @@ func (m *machine) tickRefresh(now clock.Instant) {
 	m.hold.promoting = true
 	m.hold.refreshAt = never
 	m.emit(actPromote{
-		lease:   m.lease,
-		margin:  m.hold.margin,
-		model:   m.hold.askedModel,
-		timeout: m.hold.callTimeout,
-		refresh: true,
+		lease:    m.lease,
+		margin:   m.hold.margin,
+		model:    m.hold.askedModel,
+		timeout:  m.hold.callTimeout,
+		refresh:  true,
+		draining: m.phase == phaseDraining,
 	})
 }
 

@@ -52,6 +52,7 @@ func (m *machine) checkHealth(now clock.Instant) {
 			m.backOff(now, why) // the status may arrive before the Promote call fails
 		}
 		m.fence.unhealthy = true
+		m.fence.timedOut = m.unresponsive() && m.hold.stopsByItself()
 		// Release the epoch, unless the leader is waiting for the fence: its Handover is quicker.
 		if len(m.fence.waiters) == 0 {
 			m.fence.release = true
@@ -64,6 +65,11 @@ func (m *machine) checkHealth(now clock.Instant) {
 	if m.phase == phaseServing && shutsDown {
 		m.followShutdown(now)
 	}
+}
+
+// unresponsive reports whether the instance does not answer, although its process may be running.
+func (m *machine) unresponsive() bool {
+	return m.status.State == pb.InstanceState_INSTANCE_STATE_DOWN && !m.status.Gone
 }
 
 // noteRestart gives an instance that was down a fresh start.
