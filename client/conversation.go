@@ -43,6 +43,7 @@ type ConversationOptions struct {
 
 // Conversation is a list of items that survives failovers. One that does not exist is empty. Each
 // method is atomic, is safe for concurrent use, and has the errors and default timeout of Sessions.
+// With the context of a Transaction, its writes take effect when that commits.
 type Conversation struct {
 	s    *Sessions
 	id   string
@@ -79,6 +80,13 @@ func (s *Sessions) Conversations(ctx context.Context, prefix string) iter.Seq2[C
 
 // Len returns the number of items.
 func (c *Conversation) Len(ctx context.Context) (n int, err error) {
+	drafted, err := c.drafted(ctx, func(_ context.Context, d *draft) error {
+		n = d.length()
+		return nil
+	})
+	if drafted {
+		return n, err
+	}
 	err = c.attempt(ctx, func(_ context.Context, h head) error {
 		n = h.Items
 		return nil
@@ -95,6 +103,13 @@ func (c *Conversation) Items(ctx context.Context) ([][]byte, error) {
 func (c *Conversation) Last(ctx context.Context, n int) (items [][]byte, err error) {
 	if n < 0 {
 		return nil, fmt.Errorf("%w: the number of items is negative", hastate.ErrInvalid)
+	}
+	drafted, err := c.drafted(ctx, func(ctx context.Context, d *draft) (err error) {
+		items, err = d.last(ctx, n)
+		return err
+	})
+	if drafted {
+		return items, err
 	}
 	err = c.attempt(ctx, func(ctx context.Context, h head) (err error) {
 		items, err = c.last(ctx, h, min(n, h.Items))
@@ -166,18 +181,23 @@ func (c *Conversation) read(ctx context.Context, h head, n int) (items [][]byte,
 func (c *Conversation) head(ctx context.Context) (head, error) {
 	session, err := c.s.Get(ctx, headPrefix+c.id, 0)
 	if errors.Is(err, hastate.ErrNotFound) {
-		return head{
-			Version:    layoutVersion,
-			Generation: rand.Text(),
-			Renewed:    time.Now().UnixMilli(),
-			ttl:        c.opts.TTL,
-			labels:     c.opts.Labels,
-		}, nil
+		return c.newHead(), nil
 	}
 	if err != nil {
 		return head{}, err
 	}
 	return parseHead(session)
+}
+
+// newHead returns the head of an empty conversation with a new generation.
+func (c *Conversation) newHead() head {
+	return head{
+		Version:    layoutVersion,
+		Generation: rand.Text(),
+		Renewed:    time.Now().UnixMilli(),
+		ttl:        c.opts.TTL,
+		labels:     c.opts.Labels,
+	}
 }
 
 // attempt calls try with the current head, and again while other writers get in its way.
@@ -188,6 +208,9 @@ func (c *Conversation) attempt(ctx context.Context, try func(context.Context, he
 	if c.opts.TTL < 0 || c.opts.TTL > keepTTL {
 		return fmt.Errorf("%w: a conversation's TTL must be between 0 and 50 years, not %v",
 			hastate.ErrInvalid, c.opts.TTL)
+	}
+	if c.s.err != nil {
+		return c.s.err
 	}
 	ctx, cancel := c.s.c.within(ctx)
 	defer cancel()

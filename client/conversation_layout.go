@@ -68,6 +68,14 @@ func (h head) chunkPrefix() string  { return "conv-data/" + h.Generation + "/" }
 func (h head) chunkID(i int) string { return fmt.Sprintf("%s%04d", h.chunkPrefix(), i) }
 func (h head) chunks() int          { return (h.Bytes + chunkBytes - 1) / chunkBytes }
 
+// sameItems reports whether two heads of a conversation stand for the same items.
+func (h head) sameItems(other head) bool {
+	if h.Items == 0 && other.Items == 0 {
+		return true
+	}
+	return h.Generation == other.Generation && h.Items == other.Items && h.Pops == other.Pops
+}
+
 // grace is how much longer chunks live than the head, so that few writes have to renew them.
 func (h head) grace() time.Duration { return max(h.ttl/4, minGrace) }
 
@@ -127,6 +135,11 @@ func (c *Conversation) deleteChunks(h head, from int) (ops []*pb.SessionOp) {
 		ops = append(ops, c.delete(h.chunkID(i), 0))
 	}
 	return ops
+}
+
+// markCleared has the leader delete the chunks of a generation that no head names anymore.
+func (c *Conversation) markCleared(h head) *pb.SessionOp {
+	return c.put(head{}, clearPrefix+h.Generation, []byte(clearValue), 0)
 }
 
 func (c *Conversation) delete(id string, revision uint64) *pb.SessionOp {

@@ -18,15 +18,20 @@ const MaxTailBytes = batchBytes
 // left, it deletes the conversation; otherwise it removes at most MaxAppendBytes. edit must not
 // modify the items, and is called again if another writer was faster.
 func (c *Conversation) ReplaceTail(ctx context.Context, edit func(items [][]byte) (keep int, tail [][]byte)) error {
+	drafted, err := c.drafted(ctx, func(ctx context.Context, d *draft) error { return d.replaceTail(ctx, edit) })
+	if drafted {
+		return err
+	}
 	return c.attempt(ctx, func(ctx context.Context, h head) error {
 		items, err := c.last(ctx, h, h.Items)
 		if err != nil {
 			return err
 		}
 		keep, tail := edit(items)
+		if err := checkKeep(keep, items); err != nil {
+			return err
+		}
 		switch {
-		case keep < 0 || keep > len(items):
-			return fmt.Errorf("%w: cannot keep %d of %d items", hastate.ErrInvalid, keep, len(items))
 		case keep == len(items) && len(tail) == 0:
 			return nil
 		case keep == 0 && len(tail) == 0:
@@ -59,4 +64,11 @@ func (c *Conversation) ReplaceTail(ctx context.Context, edit func(items [][]byte
 		_, err = c.commit(ctx, ops...)
 		return err
 	})
+}
+
+func checkKeep(keep int, items [][]byte) error {
+	if keep < 0 || keep > len(items) {
+		return fmt.Errorf("%w: cannot keep %d of %d items", hastate.ErrInvalid, keep, len(items))
+	}
+	return nil
 }

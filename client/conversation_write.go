@@ -44,6 +44,16 @@ func (c *Conversation) append(ctx context.Context, at *int, items [][]byte) (len
 	if err := checkSize("conversation.append_bytes", size, MaxAppendBytes); err != nil {
 		return 0, err
 	}
+	drafted, err := c.drafted(ctx, func(_ context.Context, d *draft) error {
+		if err := d.append(at, items); err != nil {
+			return err
+		}
+		length = d.length()
+		return nil
+	})
+	if drafted {
+		return length, err
+	}
 	data := encodeItems(items)
 	err = c.attempt(ctx, func(ctx context.Context, h head) error {
 		if err := cmp.Or(h.checkLength(at),
@@ -120,6 +130,19 @@ func (c *Conversation) renew(ctx context.Context, h *head) error {
 
 // Pop removes and returns the newest item. ok is false if there is none.
 func (c *Conversation) Pop(ctx context.Context) (item []byte, ok bool, err error) {
+	drafted, err := c.drafted(ctx, func(ctx context.Context, d *draft) error {
+		return d.replaceTail(ctx, func(items [][]byte) (int, [][]byte) {
+			if len(items) == 0 {
+				return 0, nil
+			}
+			item = items[len(items)-1]
+			ok = true
+			return len(items) - 1, nil
+		})
+	})
+	if drafted {
+		return item, ok, err
+	}
 	err = c.attempt(ctx, func(ctx context.Context, h head) error {
 		if h.Items == 0 {
 			return nil
@@ -149,12 +172,18 @@ func (c *Conversation) Pop(ctx context.Context) (item []byte, ok bool, err error
 }
 
 // Clear deletes the conversation.
-func (c *Conversation) Clear(ctx context.Context) error { return c.attempt(ctx, c.remove) }
+func (c *Conversation) Clear(ctx context.Context) error { return c.clear(ctx, nil) }
 
 // ClearAt is Clear, but fails with hastate.ErrConflict unless the conversation has that length.
-func (c *Conversation) ClearAt(ctx context.Context, length int) error {
+func (c *Conversation) ClearAt(ctx context.Context, length int) error { return c.clear(ctx, &length) }
+
+func (c *Conversation) clear(ctx context.Context, at *int) error {
+	drafted, err := c.drafted(ctx, func(_ context.Context, d *draft) error { return d.clear(at) })
+	if drafted {
+		return err
+	}
 	return c.attempt(ctx, func(ctx context.Context, h head) error {
-		if err := h.checkLength(&length); err != nil {
+		if err := h.checkLength(at); err != nil {
 			return err
 		}
 		return c.remove(ctx, h)
@@ -171,7 +200,7 @@ func (c *Conversation) remove(ctx context.Context, h head) (err error) {
 	}
 	// One batch cannot delete it. The marker has the leader delete whatever this client does not.
 	marker := clearPrefix + h.Generation
-	_, err = c.commit(ctx, c.delete(headPrefix+c.id, h.revision), c.put(head{}, marker, []byte(clearValue), 0))
+	_, err = c.commit(ctx, c.delete(headPrefix+c.id, h.revision), c.markCleared(h))
 	if err != nil {
 		return err
 	}

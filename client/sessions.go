@@ -36,9 +36,13 @@ type Sessions struct {
 	guard WriteGuard
 }
 
-// Sessions returns the sessions of a group; an empty name is the default group.
+// Sessions returns the sessions of a group; an empty name is the default group. Every call on the
+// sessions of a nil Client fails.
 func (c *Client) Sessions(group string) *Sessions {
 	group, err := checkGroup(group)
+	if c == nil {
+		err = fmt.Errorf("%w: these sessions have no client: a server needs Config.Client", hastate.ErrInvalid)
+	}
 	return &Sessions{c: c, group: group, err: err}
 }
 
