@@ -106,7 +106,7 @@ func (n *Node) openGate() error {
 		_, leader := n.Leader()
 		return leader != "" || n.discovery.CheckRestored() != nil
 	}
-	for _, in := range n.cfg.Instances {
+	for i, in := range n.cfg.Instances {
 		n.log.Info("fencing mode", "group", in.Group, "fence", in.Attach.Fence)
 		secure, err := in.Attach.TLS()
 		if err != nil {
@@ -139,6 +139,10 @@ func (n *Node) openGate() error {
 			Warmed: func() { n.holders[in.Group].NoteWarmed() },
 			AwaitLease: func(ctx context.Context, epoch uint64) bool {
 				return n.awaitLease(ctx, in, epoch)
+			},
+			Turns: func(ctx context.Context) ([]string, error) {
+				info, err := n.instances[i].Info(ctx)
+				return info.Turns, err
 			},
 			Available: func() bool {
 				phase := n.holders[in.Group].Status().Phase

@@ -171,6 +171,9 @@ func (g *Gate) send(call *call, dest target, req *http.Request) (*http.Response,
 		}
 	}
 	call.attempt.BeginWait(time.Now())
+	if failure := g.prepareTurn(call, dest, req); failure != nil {
+		return nil, failure
+	}
 	if failure := g.beforeSend(call, dest, req); failure != nil {
 		return nil, failure
 	}

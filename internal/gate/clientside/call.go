@@ -6,6 +6,7 @@ import (
 	"context"
 	"net/http"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hastate/hastate/internal/gate/attempts"
@@ -26,6 +27,10 @@ type call struct {
 	// resendAllowed is set for a POST that may be sent again because its route resumes. A request
 	// with alternatives may be sent again even without it.
 	resendAllowed bool
+	// isTurn is set once a primary that runs the request as a turn has been chosen for it.
+	isTurn atomic.Bool
+	// turnKey is the Idempotency-Key that this gate supplies, or empty.
+	turnKey string
 	// parsed returns the parsed request, which its stream needs. It may be nil.
 	parsed func() *dialect.Request
 	// alternatives is nil unless a server without the lease may serve the request: one of a pool,

@@ -44,6 +44,8 @@ type Gate struct {
 	fallbackURLs *fallbackurl.Sender
 	// probes finds out what the servers can continue.
 	probes *capability.Cache
+	// turns has the primaryTurns of each group whose primary was asked.
+	turns sync.Map
 	// background has the goroutines of hedges and of parseAhead.
 	background sync.WaitGroup
 	// held counts the requests that wait for a primary.

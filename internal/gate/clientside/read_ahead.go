@@ -21,12 +21,13 @@ var copyBuffers buffer.CopyPool
 // stops before the end of the body, a later loss cannot be retried, and it records why in
 // Result.Unprotected.
 func (g *Gate) readAhead(call *call, res *http.Response) error {
-	// A JSON document is useless in part, so all of it is read. Any other body may be a stream, and
-	// only its first part is read.
+	// A JSON document is useless in part, so all of it is read, as is a turn's response of known
+	// length. Any other body may be a stream, and only its first part is read.
 	limit := int64(1) // one read
 	obstacle := unreadable
 	knownToEnd := res.ContentLength >= 0 || call.Info.Generates || call.Info.ModelSpecific
-	if exchange.IsJSON(res) && knownToEnd {
+	isWholeTurn := call.isTurn.Load() && res.ContentLength >= 0
+	if isWholeTurn || (exchange.IsJSON(res) && knownToEnd) {
 		limit = g.cfg.Limits.KeptBody
 		obstacle = tooLong
 	}

@@ -50,8 +50,9 @@ func (g *Gate) classify(call *call, out *http.Request) {
 	}
 }
 
-// mayRunTwice reports whether HTTP, or the route's pool or fallback, allows the request to run twice.
-func (c *call) mayRunTwice() bool { return c.Info.Idempotent || c.needsNoLease() }
+// mayRunTwice reports whether HTTP, the server, or the route's pool or fallback allows the request to
+// run twice.
+func (c *call) mayRunTwice() bool { return c.Info.Idempotent || c.isTurn.Load() || c.needsNoLease() }
 
 // repeatable reports whether it is safe to run a request again that a server may have begun. It
 // does not check whether the body is still there, or whether retries are left.

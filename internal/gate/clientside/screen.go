@@ -20,6 +20,10 @@ import (
 // of the pool may not repeat, an error of a dead engine, a body that is cut before the client has
 // any of it, or the partial output of an aborted request.
 func (g *Gate) screenResponse(call *call, dest target, res *http.Response) *protocol.Failure {
+	if call.isTurn.Load() {
+		return g.screenTurn(call, res)
+	}
+
 	// The health check costs a request, so it runs only if a step needs it, and at most once.
 	var checked, dead bool
 	engineFailed := func() bool {

@@ -100,6 +100,8 @@ const (
 	// HeaderKeyName has a client's API keys, one in each value. It returns the name of the first valid
 	// one, or nothing.
 	HeaderKeyName = "X-Ha-Key-Name"
+	// HeaderTurns returns the turn.Patterns of the receiver's server, one in each value.
+	HeaderTurns = "X-Ha-Turns"
 )
 
 // Some agents retry a failed stream only if it has HeaderPublicID. HeaderShouldRetry overrides the
@@ -122,6 +124,7 @@ var Endpoints = [...]Endpoint{
 	{Header: HeaderAddressClients},
 	{Header: HeaderSuspect},
 	{Header: HeaderKeyName, ForApps: true},
+	{Header: HeaderTurns, ForApps: true},
 }
 
 // The values of HeaderOutcome, HeaderRefusal, HeaderDrain, HeaderRelay and HeaderCounted.
@@ -133,6 +136,7 @@ const (
 	RefusedPass    = "pass"     // the request did not have the receiver's pass
 	RefusedClient  = "client"   // the response is meant for the application gate's client, such as 401
 	RefusedSuspect = "suspect?" // the request has crashed servers; its record follows
+	RefusedTurns   = "turns"    // the server has not said which requests are turns
 
 	// Move no streams, all, or those that may not stay movable.
 	DrainCount, DrainMove, DrainMoveAtRisk = "count", "move", "move-at-risk"

@@ -75,6 +75,9 @@ func (g *Gate) serveEndpoint(w http.ResponseWriter, r *http.Request, app *appReq
 	case protocol.HeaderKeyName:
 		g.serveKeyName(w, r)
 
+	case protocol.HeaderTurns:
+		g.server.Server(group).ServeTurns(w, r)
+
 	case protocol.HeaderSuspect:
 		// Another gate shares what it knows about a request that may crash servers.
 		record := attempts.DecodeSuspect(value, time.Now())

@@ -72,6 +72,11 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 		failure.Describe(header)
 	}
 
+	if call.mustNotRetry(failure) && invitesRetry(failure.Status) {
+		lost := *failure
+		lost.Status = http.StatusBadGateway
+		failure = &lost
+	}
 	call.setFailureHeaders(header, failure)
 	if failure.Status == http.StatusUnauthorized {
 		header.Set("WWW-Authenticate", g.challenge(call, r))
@@ -117,19 +122,30 @@ func unrouted(r *http.Request) *request {
 	return &request{Exchange: &exchange.Exchange{GRPC: isGRPC(r)}}
 }
 
+// mustNotRetry reports whether a request may have had an effect that the client's retry would repeat.
+// That includes a turn whose key the gate has supplied, because the retry would get another.
+func (call *request) mustNotRetry(failure *protocol.Failure) bool {
+	isInference := call.Info.Repeatable && !clientside.IsTurn(call.Exchange)
+	mayHaveEffect := !isInference && !call.Info.Idempotent && !call.head.webSocket
+	return failure.Started && mayHaveEffect && !call.GRPC // a gRPC status says it by itself
+}
+
+// invitesRetry reports whether a status tells a client that its request was not processed.
+func invitesRetry(status int) bool {
+	return status == http.StatusTooManyRequests || status == http.StatusServiceUnavailable
+}
+
 // setFailureHeaders tells a client whether and when to retry.
 func (call *request) setFailureHeaders(header http.Header, failure *protocol.Failure) {
-	limited := failure.Status == http.StatusTooManyRequests
-
 	header.Set("Cache-Control", "no-store")
-	if limited || failure.Status == http.StatusServiceUnavailable {
+	if invitesRetry(failure.Status) {
 		header.Set("Retry-After", strconv.Itoa(retrySeconds(failure)))
 	}
 
-	// Tell SDKs not to retry if they would sleep for a long Retry-After, or if so many servers have
-	// failed with this request that it may be crashing them.
+	// Tell SDKs not to retry if they would sleep for a long Retry-After, if so many servers have
+	// failed with this request that it may be crashing them, or if it could take effect twice.
 	longWait := failure.RetryAfter > time.Minute
-	if longWait || clientside.Exhausted(call.Exchange) {
+	if longWait || clientside.Exhausted(call.Exchange) || call.mustNotRetry(failure) {
 		header.Set(protocol.HeaderShouldRetry, "false")
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"net/http"
 	"sync/atomic"
 
+	"golang.org/x/sync/singleflight"
+
 	"github.com/hastate/hastate/internal/engine/evidence"
 	"github.com/hastate/hastate/internal/engine/kinds"
 	"github.com/hastate/hastate/internal/gate/aborts"
@@ -72,6 +74,8 @@ type Instance struct {
 	Available func() bool
 	// Warmed is called after each warming request that it completed as a standby. It may be nil.
 	Warmed func()
+	// Turns asks it for its turn.Patterns, within a timeout of its own. It may be nil.
+	Turns func(ctx context.Context) ([]string, error)
 }
 
 // InstanceStatus is what a node's health checks know about its model server.
@@ -103,6 +107,8 @@ type InstanceStatus struct {
 type Server struct {
 	Instance
 	gate *Gate
+	// askingTurns merges concurrent calls of Turns.
+	askingTurns singleflight.Group
 	// tally counts requests and failures, for the error rate.
 	tally tally
 	// warming makes warming requests give way to those of clients.
