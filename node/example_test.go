@@ -10,6 +10,7 @@ import (
 
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/node"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/server"
 )
 
@@ -24,8 +25,9 @@ func Example() {
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
 	scheduler := server.New(server.Config{
-		WhilePrimary: func(ctx context.Context, _ *server.Lease) error {
-			fmt.Println("promoted")
+		WhilePrimary: func(ctx context.Context, lease *server.Lease) error {
+			_, err := lease.Sessions().Put(ctx, &pb.PutRequest{Session: &pb.Session{Id: "last-run"}})
+			fmt.Println("promoted, and wrote with the error", err)
 			stop() // a real program schedules here, and stops on SIGTERM
 			<-ctx.Done()
 			fmt.Println("demoted")
@@ -51,7 +53,7 @@ func Example() {
 	}
 	fmt.Println("stopped:", errors.Join(err, n.Close(), scheduler.Close()))
 	// Output:
-	// promoted
+	// promoted, and wrote with the error <nil>
 	// demoted
 	// stopped: <nil>
 }

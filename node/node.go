@@ -97,6 +97,8 @@ type Node struct {
 
 	// gateClient is nil unless the gate stores responses.
 	gateClient *client.Client
+	// serverClient is nil unless a server runs in this process.
+	serverClient *client.Client
 	// gate is nil if there is none; gates are those of the others.
 	gate   *proxy.Gate
 	gates  gates

@@ -129,6 +129,9 @@ func (n *Node) openServices() error {
 	if err := n.openGate(); err != nil {
 		return err
 	}
+	if err := n.openServerClient(); err != nil {
+		return err
+	}
 	if err := n.openHolders(); err != nil {
 		return err
 	}
@@ -449,6 +452,9 @@ func (n *Node) Close() error {
 		var errs []error
 		if n.gateClient != nil {
 			errs = append(errs, n.gateClient.Close())
+		}
+		if n.serverClient != nil {
+			errs = append(errs, n.serverClient.Close())
 		}
 		if n.grpcServer != nil {
 			n.grpcServer.Stop() // streams of peers never end by themselves

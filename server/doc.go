@@ -8,7 +8,7 @@
 // connects it to the hanode beside it with [Server.Listen], or to an embedded node with
 // [Server.Service]. Then run work under a [Lease]:
 //
-//   - HTTP requests in [Server.Handler];
+//   - HTTP requests in [Server.Handler], which runs those of [Config.Turns] exactly once;
 //   - other requests between [Server.Begin] and its done function;
 //   - a singleton, such as a scheduler, in [Config.WhilePrimary].
 //

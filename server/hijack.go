@@ -4,7 +4,9 @@ package server
 
 import (
 	"bufio"
+	"bytes"
 	"context"
+	"io"
 	"net"
 	"net/http"
 )
@@ -20,31 +22,60 @@ func (r *leasedResponse) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 		return nil, nil, err
 	}
 	r.begun = true
+	open, closed := context.WithCancel(r.lease.ended)
+	context.AfterFunc(open, func() { _ = conn.Close() })
+	early, _ := buffered.Peek(buffered.Reader.Buffered()) // it has that many bytes
 	leased := &leasedConn{
-		Conn:  conn,
-		lease: r.lease,
-		stop:  context.AfterFunc(r.lease.ended, func() { _ = conn.Close() }),
+		Conn:   conn,
+		input:  io.MultiReader(bytes.NewReader(early), conn),
+		lease:  r.lease,
+		closed: closed,
 	}
-	return leased, bufio.NewReadWriter(buffered.Reader, bufio.NewWriter(leased)), nil
+	leased.activity.noteSent()
+	go leased.activity.endWhenIdle(open, r.lease, func() {
+		r.cancel(errIdle)
+		closed()
+	})
+	return leased, bufio.NewReadWriter(bufio.NewReader(leased), bufio.NewWriter(leased)), nil
 }
 
 // leasedConn sends nothing after its lease has ended.
 type leasedConn struct {
 	net.Conn
 
-	lease *Lease
-	// stop makes the lease forget the connection.
-	stop func() bool
+	// input begins with what net/http has read ahead.
+	input    io.Reader
+	lease    *Lease
+	activity activity
+	// closed closes the connection, and makes the lease forget it.
+	closed context.CancelFunc
+}
+
+func (c *leasedConn) Read(p []byte) (int, error) {
+	n, err := c.input.Read(p)
+	if n > 0 && !isKeepAlive(p) {
+		c.activity.noteReceived()
+	}
+	return n, err
 }
 
 func (c *leasedConn) Write(p []byte) (int, error) {
 	if err := c.lease.Check(); err != nil {
 		return 0, err
 	}
+	if len(p) > 0 && !isKeepAlive(p) {
+		c.activity.noteSent()
+	}
 	return c.Conn.Write(p)
 }
 
+// isKeepAlive reports whether data begins like a WebSocket's ping or pong.
+func isKeepAlive(data []byte) bool {
+	const ping, pong = 0x89, 0x8a
+	return data[0] == ping || data[0] == pong
+}
+
 func (c *leasedConn) Close() error {
-	c.stop()
+	defer c.closed()
 	return c.Conn.Close()
 }

@@ -3,6 +3,7 @@
 package server_test
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -17,6 +18,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/sockets"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/server"
 )
 
@@ -81,9 +83,10 @@ func TestHandler_SlowClientDoesNotDelayADemotion(t *testing.T) {
 			_, err := io.ReadAll(r.Body)
 			return err
 		}))
-		synctest.Wait()
+		wait.Elapse(time.Second) // until the handler reads
 		n.want(n.demote(1), nil)
-		if got, _ := io.ReadAll(conn); !strings.HasPrefix(string(got), "HTTP/1.1 503") {
+		if got, _ := io.ReadAll(conn); !bytes.HasPrefix(got, []byte("HTTP/1.1 500")) ||
+			!bytes.Contains(got, []byte("X-Should-Retry: false")) || bytes.Contains(got, []byte("Retry-After")) {
 			t.Errorf("got %q", got)
 		}
 	})

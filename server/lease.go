@@ -42,6 +42,12 @@ type Lease struct {
 	renewBy clock.Instant
 	// drains counts the calls of the node that keep new requests out.
 	drains int
+	// drainAnnounced is set while the node's renewals say that it waits for the running requests.
+	drainAnnounced bool
+	// draining is the channel of Draining.
+	draining chan struct{}
+	// client is the server's, and may be nil.
+	client *client.Client
 	// demoteErr is the result of the last OnDemote.
 	demoteErr error
 }
@@ -94,12 +100,9 @@ func (l *Lease) Resign(cause error) {
 
 // Sessions returns the group's sessions, bound to this lease. A write after its end fails with
 // ErrNotPrimary. One that was already sent fails with hastate.ErrFenced if another epoch has begun.
-// It panics if the Server is from New, and has no Config.Client.
+// Every call fails with hastate.ErrInvalid if the Server has no client: see Config.Client.
 func (l *Lease) Sessions() *client.Sessions {
-	if l.server.cfg.Client == nil {
-		panic("server: Lease.Sessions needs Config.Client")
-	}
-	return l.server.cfg.Client.Sessions(l.group).WithEpoch(l.epoch).WithGuard(writeGuard{l})
+	return l.client.Sessions(l.group).WithEpoch(l.epoch).WithGuard(writeGuard{l})
 }
 
 // writeGuard ties session writes to a lease.

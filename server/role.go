@@ -25,6 +25,7 @@ type grant struct {
 	epoch      uint64
 	validUntil clock.Instant
 	length     time.Duration
+	draining   bool
 }
 
 // promote begins or renews a lease, and waits for OnPromote. mu must be held.
@@ -44,6 +45,10 @@ func (s *Server) promote(ctx context.Context, g grant) error {
 
 	lease := s.lease
 	lease.validUntil = max(lease.validUntil, g.validUntil)
+	if lease.drainAnnounced != g.draining {
+		lease.drainAnnounced = g.draining
+		s.notify()
+	}
 	if lease.phase == awaitingRenewal {
 		lease.phase = serving
 		s.notify()
@@ -92,7 +97,7 @@ func (s *Server) beginLease(call context.Context, g grant) error {
 		return refusal("the server is not ready: %s", reason)
 	}
 
-	lease := &Lease{server: s, group: s.group, epoch: g.epoch}
+	lease := &Lease{server: s, group: s.group, epoch: g.epoch, client: s.client, draining: make(chan struct{})}
 	lease.ended, lease.end = context.WithCancelCause(context.Background())
 	s.lease = lease
 	s.inCallbacks = true

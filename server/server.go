@@ -18,6 +18,7 @@ import (
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/sockets"
+	"github.com/hastate/hastate/internal/state/turn"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -29,6 +30,7 @@ var (
 
 	errExpired  = fmt.Errorf("%w: its lease has expired", ErrNotPrimary)
 	errDemoted  = fmt.Errorf("%w: it was demoted", ErrNotPrimary)
+	errIdle     = fmt.Errorf("%w, and the stream is idle", ErrDraining)
 	errReplaced = fmt.Errorf("%w: a newer epoch has begun", ErrNotPrimary)
 )
 
@@ -39,10 +41,18 @@ const stopTimeout = 5 * time.Second
 // that order, one at a time.
 type Config struct {
 	// Client stores the sessions of Lease.Sessions. The Server does not close it. Without one,
-	// Start makes its own.
+	// Start makes its own, and an embedded node supplies one.
 	Client *client.Client
 	// Group makes the server refuse a node of another group. By default it takes its node's.
 	Group string
+	// Turns are the requests that Handler runs as turns, such as "POST:/chats/*". In the path, * is one
+	// segment, and a final ** is any rest. Every such request must reach a Handler.
+	//
+	// A turn's writes to conversations, made with the request's context, are committed together with
+	// its response. An error or a status from 400 on discards them. A repeat with the same
+	// Idempotency-Key gets the stored response. A gate supplies that key, and repeats the request if
+	// the primary is lost.
+	Turns []string
 
 	// OnPromote prepares the server before it takes work, as with a self-test. An error refuses the
 	// promotion. ctx ends after the group's promote timeout, and when OnPromote returns. The node
@@ -71,6 +81,13 @@ type Config struct {
 	Clock clock.Clock
 }
 
+func (cfg *Config) validate() error {
+	if err := turn.Patterns(cfg.Turns).Validate(); err != nil {
+		return fmt.Errorf("%w: Config.Turns: %w", hastate.ErrInvalid, err)
+	}
+	return nil
+}
+
 // Server is a candidate for primary. It is safe for concurrent use.
 type Server struct {
 	cfg Config
@@ -78,6 +95,8 @@ type Server struct {
 	ownClient *client.Client
 	// address is where Start was told to take requests.
 	address string
+	// turns has the *runningTurn of each record's ID.
+	turns sync.Map
 
 	mu sync.Mutex // guards all below, and the mutable fields of each Lease
 	// changed is closed and replaced at each change that a caller may be waiting for.
@@ -85,6 +104,8 @@ type Server struct {
 	// listeners are the gRPC servers of Listen.
 	listeners []*grpc.Server
 	closing   bool
+	// client is Config.Client, or else that of an embedded node. It may be nil.
+	client *client.Client
 
 	group string
 	// newest is the highest epoch seen.
@@ -120,6 +141,7 @@ func New(cfg Config) *Server {
 	s := &Server{
 		cfg:     cfg,
 		changed: make(chan struct{}),
+		client:  cfg.Client,
 		group:   cfg.Group,
 		state:   pb.InstanceState_INSTANCE_STATE_READY,
 		model:   cfg.Model,
@@ -127,12 +149,18 @@ func New(cfg Config) *Server {
 	if cfg.Loading {
 		s.setState(pb.InstanceState_INSTANCE_STATE_LOADING, "starting")
 	}
+	if err := cfg.validate(); err != nil {
+		s.setState(pb.InstanceState_INSTANCE_STATE_FAILED, err.Error())
+	}
 	return s
 }
 
 // Listen serves the hanode beside this process in the background, until Close. The address is the
 // node's --instance-target. It is unauthenticated, so it must be on loopback.
 func (s *Server) Listen(address string) error {
+	if err := s.cfg.validate(); err != nil {
+		return err
+	}
 	host, _, err := net.SplitHostPort(address)
 	isLoopback := host == "localhost" || net.ParseIP(host).IsLoopback()
 	if err != nil || !isLoopback {
@@ -200,6 +228,9 @@ func (s *Server) Close() error {
 
 // notify wakes the callers of await. mu must be held.
 func (s *Server) notify() {
+	if s.lease != nil {
+		s.lease.showDrain(s.draining() || s.lease.drainAnnounced)
+	}
 	close(s.changed)
 	s.changed = make(chan struct{})
 }

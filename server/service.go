@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/state/modelref"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -43,7 +44,20 @@ func (v service) GetInfo(context.Context, *pb.GetInfoRequest) (*pb.GetInfoRespon
 	if cfg.OnLoad != nil {
 		capabilities = append(capabilities, pb.Capability_CAPABILITY_LOAD)
 	}
-	return &pb.GetInfoResponse{Engine: "go", Capabilities: capabilities, ClockUs: cfg.Clock.Now().Micros()}, nil
+	return &pb.GetInfoResponse{
+		Engine:       "go",
+		Capabilities: capabilities,
+		ClockUs:      cfg.Clock.Now().Micros(),
+		Turns:        cfg.Turns,
+	}, nil
+}
+
+// UseClient is how an embedded node supplies a client. Config.Client comes first.
+func (v service) UseClient(c *client.Client) {
+	s := v.server
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.client = cmp.Or(s.cfg.Client, c)
 }
 
 func (v service) WatchStatus(
@@ -103,7 +117,7 @@ func (s *Server) grantOf(req *pb.PromoteRequest) (grant, error) {
 	if start > now {
 		return grant{}, refusal("clock_us is ahead of this server's clock")
 	}
-	g := grant{epoch: req.GetEpoch(), length: millis(req.GetLeaseMs()), validUntil: never}
+	g := grant{epoch: req.GetEpoch(), length: millis(req.GetLeaseMs()), validUntil: never, draining: req.GetDraining()}
 	if g.length > 0 { // a node always sets it; see adapter.Promotion.Lease
 		g.validUntil = start.Add(g.length - g.length/clockRateDivisor)
 	}

@@ -15,7 +15,7 @@ import (
 )
 
 func main() {
-	s, err := server.Start(server.Config{})
+	s, err := server.Start(server.Config{Turns: []string{"POST:/notes/*"}})
 	if err != nil {
 		log.Fatal(err)
 	}
