@@ -127,6 +127,18 @@ test-python-oldest: ## pytest with the oldest supported Python and dependencies
 	@python=$$(python/scripts/environment.sh oldest) && cd python && \
 		"$$python" -m pytest -q --kills $(KILLS) --ignore tests/test_package.py $(ARGS)
 
+.PHONY: test-turns bench-checkpointer
+test-turns: ## LangGraph and the Agents SDK on llama.cpp, through 50 kills, freezes and switchovers; WEIGHTS, ARGS="--faults 10 --turns 100"
+	go build -o bin/ ./cmd/hanode ./cmd/hactl
+	@python=$$(python/scripts/environment.sh) && llama='$(LLAMA_SERVER)' && llama=$${llama:-$$(scripts/model-server.sh llama-server)} && \
+		weights='$(abspath $(WEIGHTS))' && weights=$${weights:-$$($(SCRIPTED)/install_weights.sh)} && \
+		PYTHONPATH=python/src "$$python" python/tests/soak_turns.py --llama-server "$$llama" --model "$$weights/model.gguf" $(ARGS)
+
+bench-checkpointer: ## a LangGraph chat beside PostgreSQL with a synchronous standby; ARGS="--turns 10 100"
+	go build -o bin/ ./cmd/hanode ./cmd/hactl
+	@python=$$(python/scripts/environment.sh) && postgres=$$(scripts/model-server.sh pg_ctl) && \
+		PYTHONPATH=python/src "$$python" python/tests/compare_postgres.py --postgres "$$(dirname "$$postgres")" $(ARGS)
+
 proto-python: ## regenerate the Python stubs
 	@python=$$(python/scripts/environment.sh) && "$$python" python/scripts/stubs.py
 

@@ -1,6 +1,6 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
-# model-server.sh ollama|llama-server|whisper-server|minio|caddy: where a real server for the tests is. It takes the one on
+# model-server.sh ollama|llama-server|whisper-server|minio|caddy|pg_ctl: where a real server for the tests is. It takes the one on
 # PATH, or else installs one into bin/ from conda-forge, if micromamba is there. Ollama can also be built from its Go
 # module, which takes minutes: not in CI.
 set -eu
@@ -13,7 +13,8 @@ llama-server) package="llama.cpp=9222=cpu*" ;;
 whisper-server) package="whisper.cpp=1.8.3" ;;
 minio) package="minio-server=2025.01.20.14.49.07" ;;
 caddy) package="caddy=2.11.2" ;;
-*) echo "usage: model-server.sh ollama|llama-server|whisper-server|minio|caddy" >&2; exit 2 ;;
+pg_ctl) package="postgresql=18.6" ;;
+*) echo "usage: model-server.sh ollama|llama-server|whisper-server|minio|caddy|pg_ctl" >&2; exit 2 ;;
 esac
 name=$1 folder=$bin/$1-$(echo "$package" | cut -d= -f2)
 

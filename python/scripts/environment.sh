@@ -6,7 +6,7 @@ set -eu
 cd "$(dirname "$0")/../.."
 case ${1:-} in
 oldest) name=python-oldest python=3.10 packages='grpcio==1.51.1 hpack==4.0.0 protobuf==4.21.12 pyyaml==6.0 pytest fastapi uvicorn' ;;
-*) name=python-env python=3.15 packages='grpcio grpcio-tools hpack protobuf types-protobuf pyyaml types-pyyaml pytest ruff==0.17.9 mypy==2.5.0 build hatchling fastapi uvicorn' ;;
+*) name=python-env python=3.15 packages='grpcio grpcio-tools hpack protobuf types-protobuf pyyaml types-pyyaml pytest ruff==0.17.9 mypy==2.5.0 build hatchling fastapi uvicorn langgraph langgraph-checkpoint-conformance langgraph-checkpoint-postgres psycopg-binary langchain-openai openai-agents' ;;
 esac
 prefix=$(pwd)/bin/$name
 

@@ -58,8 +58,9 @@ class Host:
         cluster = self.cluster
         flags = ["--node-id", self.name, "--data-dir", cluster.directory / self.name, "--listen", self.address]
         flags += ["--http-listen", "", "--bootstrap-expect", len(cluster.hosts), "--join", ",".join(cluster.endpoints)]
-        if cluster.server:
+        if program := cluster.server and cluster.server(self):
             flags += ["--instance-kind", "grpc", "--instance-target", self.control, "--instance-address", self.http]
+        if cluster.server:
             flags += ["--gate-listen", self.gate]
         env = os.environ | {
             "PYTHONPATH": str(ROOT / "src"),
@@ -69,10 +70,8 @@ class Host:
         with open(cluster.directory / f"{self.name}.log", "ab") as log:
             node = [str(word) for word in (BIN / "hanode", "run", *flags, *cluster.flags)]
             self.processes = [subprocess.Popen(node, stdout=log, stderr=log)]
-            if cluster.server:
-                server = [sys.executable, *cluster.server(self)]
-                pipe = subprocess.PIPE
-                self.server = subprocess.Popen(server, stdin=pipe, stdout=pipe, stderr=log, env=env, text=True)
+            if program:
+                self.server = cluster.launch(program, env, log)
                 self.processes.append(self.server)
 
     def signal(self, number):
@@ -101,6 +100,10 @@ class Cluster:
         self.hosts = [Host(self, f"n{i + 1}") for i in range(size)]
         self.endpoints = [host.address for host in self.hosts]
         directory.mkdir(exist_ok=True)
+
+    def launch(self, program, env, log):
+        pipe = subprocess.PIPE
+        return subprocess.Popen([sys.executable, *program], stdin=pipe, stdout=pipe, stderr=log, env=env, text=True)
 
     def client(self, kind=hastate.Client, **options):
         return kind(self.endpoints, **{"timeout": PATIENCE} | options)

@@ -96,7 +96,11 @@ def test_precedence(config_file, monkeypatch):
     monkeypatch.setenv("HACTL_ENDPOINTS", "localhost:1, localhost:2")
     assert resolve(None, None, None, False) == Target(("localhost:1", "localhost:2"))  # without prod's credentials
     assert resolve(None, "prod", None, False) == PROD
-    assert resolve("a:7001", None, None, False) == Target(("a:7001",), PROD.tls)
+    assert resolve("a:7001", None, None, True) == Target(("a:7001",), None, True)
+    with pytest.raises(hastate.InvalidArgument, match="pass tls"):  # a program's own nodes, without an operator's key
+        resolve("a:7001", None, None, False)
+    monkeypatch.setenv("HACTL_ENDPOINTS", "a:7001")
+    assert resolve(None, None, None, False) == Target(("a:7001",), PROD.tls)
     assert resolve("b:7001", "prod", None, False) == Target(("b:7001",), PROD.tls)
 
 

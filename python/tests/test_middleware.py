@@ -11,16 +11,17 @@ from fastapi.responses import StreamingResponse
 from test_instance import make_node, node  # noqa: F401
 
 import hastate
+from hastate import _subscription
 from hastate.v1 import instance_pb2 as pb
 
 
 class Exchange:
     """One call of an application."""
 
-    def __init__(self, app, kind, path="/", first=None):
+    def __init__(self, app, kind, path="/", first=None, method="GET"):
         self.sent, self.incoming = asyncio.Queue(), asyncio.Queue()
         self.incoming.put_nowait({"type": first or f"{kind}.request"})
-        scope = {"type": kind, "method": "GET", "path": path, "headers": [], "query_string": b""}
+        scope = {"type": kind, "method": method, "path": path, "headers": [], "query_string": b""}
         self.task = asyncio.create_task(app(scope, self.incoming.get, self.sent.put))
 
     async def next(self, field="type"):
@@ -49,6 +50,7 @@ def app(node):  # noqa: F811
         return "hello"
 
     @app.get("/slow")
+    @app.post("/slow")
     async def slow():
         app.entered.set()
         await app.proceed.wait()
@@ -69,9 +71,23 @@ def app(node):  # noqa: F811
 
         return StreamingResponse(tokens())
 
+    @app.get("/events")
+    @app.post("/events")
+    async def events():
+        async def keep_alives():
+            while not app.proceed.is_set():
+                yield ": idle\n\n"
+                await asyncio.sleep(0.01)
+
+        return StreamingResponse(keep_alives(), media_type="text/event-stream")
+
     @app.websocket("/")
     async def chat(websocket: WebSocket):
         await websocket.accept()
+        await websocket.receive_text()
+        app.entered.set()
+        await app.proceed.wait()
+        await websocket.send_text("answer")
         await websocket.receive_text()
 
     return app
@@ -146,3 +162,57 @@ def test_an_application_without_a_lifespan(node):  # noqa: F811
 
     asyncio.run(run())
     assert node.next_call() == ("promote", 1)
+
+
+def test_only_a_request_that_has_done_nothing_is_invited_to_retry(app):
+    async def run():
+        async with running(app):
+            refused = await Exchange(app, "http", "/slow", method="POST").sent.get()
+            assert (refused["status"], dict(refused["headers"])[b"retry-after"]) == (503, b"1")
+            await asyncio.to_thread(app.node.promote, 1)
+            slow = Exchange(app, "http", "/slow", method="POST")
+            await app.entered.wait()
+            app.node.now += 60
+            canceled = await slow.sent.get()
+            headers = dict(canceled["headers"])
+            assert (canceled["status"], headers[b"x-should-retry"], headers.get(b"retry-after")) == (
+                500,
+                b"false",
+                None,
+            )
+
+    asyncio.run(run())
+
+
+def test_a_drain_ends_idle_streams_and_waits_for_the_others(app, monkeypatch):
+    monkeypatch.setattr(_subscription, "IDLE_AFTER", 0.05)
+
+    async def run():
+        async with running(app):
+            await asyncio.to_thread(app.node.promote, 1)
+            lease = app.node.instance.lease
+            idle, working = Exchange(app, "http", "/events"), Exchange(app, "http", "/events", method="POST")
+            quiet, asking = (Exchange(app, "websocket", first="websocket.connect") for _ in range(2))
+            asking.incoming.put_nowait({"type": "websocket.receive", "text": "question"})
+            await app.entered.wait()
+            assert [await quiet.next(), await asking.next(), await idle.next("status")] == [
+                *["websocket.accept"] * 2,
+                200,
+            ]
+            assert not lease.draining
+
+            await asyncio.to_thread(app.node.promote, 1, draining=True)
+            await lease.wait_for_drain()
+            assert await quiet.next("code") == 1013
+            with pytest.raises(hastate.NotPrimary, match="the stream is idle"):
+                await idle.task
+            assert await Exchange(app, "http").next("status") == 200  # the gate has sent it before the drain
+            assert not working.task.done()
+            app.proceed.set()
+            assert (await asking.next("text"), await asking.next("code")) == ("answer", 1013)
+            await working.task
+
+            await asyncio.to_thread(app.node.promote, 1)  # the switchover is canceled
+            assert not lease.draining
+
+    asyncio.run(run())

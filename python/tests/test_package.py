@@ -15,7 +15,7 @@ USE = """
 import importlib.metadata, pathlib, sys, hastate
 package = pathlib.Path(hastate.__file__).parent
 assert package.is_relative_to(sys.prefix) and (package / "py.typed").exists(), package
-required = [r.partition(">")[0] for r in importlib.metadata.requires("hastate")]
+required = [r.partition(">")[0] for r in importlib.metadata.requires("hastate") if "extra" not in r]
 assert required == ["grpcio", "hpack", "protobuf", "pyyaml"]
 with hastate.Client(sys.argv[1], timeout=60) as client:
     client.sessions().put("installed", b"yes")

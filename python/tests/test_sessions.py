@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 import asyncio
 import contextlib
+import functools
 import inspect
+import pickle
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -198,3 +200,41 @@ def test_only_appended_bytes_or_keys(sessions):
     sessions.put("chat", b"Another text that is longer")
     replaced = next(appends)
     assert (replaced.session.value, replaced.appended) == (b"Another text that is longer", False)
+
+
+def test_a_watch_survives_a_timeout(cluster):
+    async def run():
+        async with cluster.client(hastate.AsyncClient) as client:
+            sessions = client.sessions("timeouts")
+            async with contextlib.aclosing(sessions.watch("chat/")) as watch:
+                with pytest.raises(asyncio.TimeoutError):
+                    while True:
+                        await asyncio.wait_for(anext(watch), 0.05)
+                await sessions.put("chat/1", b"hello")
+                while not (change := await anext(watch)).session:
+                    pass
+                assert change.session.value == b"hello"
+            assert await anext(watch, None) is None
+
+    asyncio.run(run())
+
+
+def test_a_wrong_type_names_its_argument(cluster):
+    with pytest.raises(TypeError, match="timeout must be a number"):
+        hastate.Client(cluster.endpoints, timeout=None)
+    with cluster.client() as client:
+        sessions = client.sessions()
+        put, conversation = (
+            functools.partial(sessions.put, "a", b""),
+            functools.partial(hastate.Conversation, sessions, "a"),
+        )
+        for call in (put, conversation, sessions.count):
+            with pytest.raises(TypeError, match=r"labels\['u'\] must be str, not int"):
+                call(labels={"u": 42})
+
+
+def test_a_client_can_be_pickled(cluster):
+    with cluster.client() as client, pickle.loads(pickle.dumps(client)) as copy:
+        client.sessions().put("pickled", b"yes")
+        client.close()
+        assert copy.sessions().get("pickled").value == b"yes"

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from ._arguments import ID, Duration, required, to_id, ttl_ms
+from ._arguments import ID, Duration, required, text_map, to_id, ttl_ms
 from ._errors import InvalidArgument
 from .v1 import session_pb2 as pb
 
@@ -50,8 +50,8 @@ class Batch:
             base_offset=base_offset,
             ttl_ms=ttl_ms(ttl),
             owner=owner,
-            labels=labels,
-            pointers=pointers,
+            labels=text_map("labels", labels),
+            pointers=text_map("pointers", pointers),
             model_digest=model_digest,
             adapter=adapter,
         )
@@ -76,7 +76,7 @@ class Batch:
             trim_before=trim_before,
             owner=owner,
             ttl_ms=ttl_ms(ttl),
-            labels=labels,
+            labels=text_map("labels", labels),
         )
         return self._add(pb.SessionOp(append=append))
 

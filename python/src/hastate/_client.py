@@ -3,10 +3,12 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import threading
 import weakref
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from typing import Any
 
 from ._arguments import Duration, deadline_in, seconds
 from ._errors import NoPrimary, Unavailable
@@ -49,7 +51,7 @@ class AsyncSessions(SessionOperations):
     delete_prefix = awaitable(SessionOperations._delete_prefix)
     commit = awaitable(SessionOperations._commit)
     count = awaitable(SessionOperations._count)
-    list = async_paged(async_iterable(SessionOperations._list))
+    list = async_paged(SessionOperations._list)
     watch = async_iterable(SessionOperations._watch)
 
 
@@ -104,7 +106,7 @@ class _ClientOperations:
     ) -> None:
         """Creates a client without connecting.
 
-        Like hactl, it uses `endpoints`, or else `context`, HACTL_ENDPOINTS, hactl's current context or 127.0.0.1:7001.
+        It uses `endpoints`, or else `context`, HACTL_ENDPOINTS, hactl's current context or 127.0.0.1:7001.
         In a server that a node has started, that node replaces the last two, unless HACTL_CONFIG is set.
         With `discover`, it also learns the addresses of the cluster's voters.
         Plaintext to another host needs `allow_plaintext`. A call is retried across the nodes for `timeout` seconds,
@@ -119,6 +121,19 @@ class _ClientOperations:
         weakref.finalize(self._writer, self._pool.close)  # once no client or sessions are left
         self._lock = threading.Lock()
         self._newest: dict[str, tuple[int, int]] = {}
+        self._settings: dict[str, Any] = {
+            "endpoints": target.endpoints,
+            "tls": target.tls,
+            "allow_plaintext": target.plaintext,
+            "timeout": timeout,
+            "attempt_timeout": attempt_timeout,
+            "name": name,
+            "discover": discover,
+        }
+
+    def __reduce__(self) -> tuple[Callable[[], object], tuple[()]]:
+        """A copy, as for another process, has the same settings and its own connections."""
+        return functools.partial(type(self), **self._settings), ()
 
     def _is_current(self, group: str, primary: pb.Primary) -> bool:
         """Records a primary, and returns False if this client has already seen a newer one."""
@@ -163,7 +178,7 @@ class _ClientOperations:
 
 
 class Client(_ClientOperations):
-    """A blocking client of one cluster. Threads can share it. A forked process opens its own connections."""
+    """A blocking client of one cluster. Threads can share it. A forked or unpickled one opens its own connections."""
 
     primary = blocking(_ClientOperations._primary)
     watch_primary = iterable(_ClientOperations._watch_primary)

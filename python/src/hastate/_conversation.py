@@ -1,225 +1,34 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Conversations: lists of items on top of sessions.
-
-contributing/design/conversation-layout.md specifies the layout, which Go shares.
-"""
+"""Conversations: lists of items on top of sessions."""
 
 from __future__ import annotations
 
-import json
-import secrets
-import time
 from collections.abc import Callable, Mapping
-from contextlib import suppress
-from dataclasses import dataclass, replace
 from typing import TypeVar
 
-from ._arguments import ID, Duration, deadline_in, required, to_id, ttl_ms
-from ._errors import Conflict, Error, InvalidArgument, LimitExceeded, NotFound
+from ._arguments import ID, Duration, deadline_in, required, text_map, to_id, ttl_ms
+from ._chunks import (
+    MAX_APPEND_BYTES,
+    MAX_BYTES,
+    MAX_ID_BYTES,
+    Attempt,
+    Mismatch,
+    check_size,
+    encode_items,
+    read_head,
+    stored_size,
+)
+from ._errors import Conflict, Error, InvalidArgument
 from ._sessions import SessionOperations
-from ._signal import Signal
-from ._steps import Backoff, Steps, Wait, awaitable, blocking
-from .v1 import session_pb2 as pb
+from ._steps import Backoff, Steps, awaitable, blocking, done
+from ._transaction import Draft, Handle, Transaction, current_turn, pause, transact
 
 T = TypeVar("T")
 
-VERSION = 1
-MAX_BYTES, MAX_APPEND_BYTES, MAX_ID_BYTES, MAX_BATCH_OPS = 32 << 20, 15 << 20, 251, 256
-CHUNK_BYTES = 64 << 10
-LENGTH_BYTES = 4  # follows each item, so that items can be read from the end
-BATCH_BYTES = 4 * CHUNK_BYTES  # of new chunks in one log entry
-RENEW_CHUNKS = 32  # in one log entry
-STAGED_TTL_MS = MIN_GRACE_MS = 600_000
-KEEP_TTL_MS = 50 * 365 * 86_400_000  # stands for no TTL, because a touch cannot remove one
-STORED = {"generation": str, "items": int, "bytes": int, "pops": int, "renewed_ms": int}
 
-
-class _Mismatch(Exception):
-    """The sessions do not match the head that was read: another writer was faster, or data is missing."""
-
-
-@dataclass
-class _Head:
-    revision: int  # 0 if the conversation does not exist
-    ttl_ms: int
-    labels: Mapping[str, str]
-    generation: str
-    renewed_ms: int
-    items: int = 0
-    bytes: int = 0
-    pops: int = 0
-
-    @property
-    def chunks(self) -> int:
-        return -(-self.bytes // CHUNK_BYTES)
-
-    @property
-    def grace_ms(self) -> int:
-        return max(self.ttl_ms // 4, MIN_GRACE_MS)
-
-    @property
-    def chunk_ttl_ms(self) -> int:
-        return self.ttl_ms and self.ttl_ms + self.grace_ms
-
-    def chunk_id(self, index: int) -> str:
-        return f"conv-data/{self.generation}/{index:04}"
-
-
-def _parse_head(session: pb.Session) -> _Head:
-    try:
-        stored = json.loads(session.value)
-        if stored["version"] > VERSION:
-            raise Error(f"session {session.id!r} has conversation layout {stored['version']}: upgrade this package")
-        fields = {name: required(name, stored[name], kind) for name, kind in STORED.items()}
-        head = _Head(session.revision, session.ttl_ms, dict(session.labels), **fields)
-        if head.items >= 0 and 0 <= head.bytes <= MAX_BYTES:
-            return head
-    except (ValueError, KeyError, TypeError):
-        pass
-    raise Error(f"session {session.id!r} is not a conversation")
-
-
-def _check_size(name: str, size: int, limit: int) -> None:
-    if size > limit:
-        raise LimitExceeded(f"{name} is {size}, the limit is {limit}", name, limit, size)
-
-
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000
-
-
-class _Attempt:
-    """One try of an operation, based on one version of the head."""
-
-    def __init__(self, sessions: SessionOperations, head_id: str, head: _Head, deadline: float) -> None:
-        self.sessions, self.head_id, self.head, self.deadline = sessions, head_id, head, deadline
-
-    def put(self, id: str, value: bytes, ttl: int) -> pb.SessionOp:
-        session = pb.Session(id=id, value=value, ttl_ms=ttl, labels=self.head.labels)
-        return pb.SessionOp(put=pb.PutRequest(session=session))
-
-    def touches(self, start: int, stop: int, ttl: int = 0) -> list[pb.SessionOp]:
-        return [pb.SessionOp(touch=pb.TouchRequest(id=self.head.chunk_id(i), ttl_ms=ttl)) for i in range(start, stop)]
-
-    def deletes(self, start: int) -> list[pb.SessionOp]:
-        return [pb.SessionOp(delete=pb.DeleteRequest(id=self.head.chunk_id(i))) for i in range(start, self.head.chunks)]
-
-    def write(self, ops: list[pb.SessionOp]) -> Steps[int]:
-        try:
-            return (yield from self.sessions._apply(ops, self.deadline))[0].revision
-        except (Conflict, NotFound):
-            raise _Mismatch from None
-
-    def commit(self, head: _Head, ops: list[pb.SessionOp]) -> Steps[None]:
-        """Applies `ops` together with a compare-and-set of the head."""
-        stored = {"version": VERSION} | {name: getattr(head, name) for name in STORED}
-        op = self.put(self.head_id, json.dumps(stored).encode(), head.ttl_ms)
-        op.put.if_revision, op.put.if_absent = head.revision, not head.revision
-        self.head = replace(head, revision=(yield from self.write([op, *ops])))
-
-    def read(self, count: int) -> Steps[tuple[list[bytes], bytes]]:
-        """Returns the last items, and the bytes that precede them in their first chunk."""
-        index, rest = self.head.chunks, memoryview(b"")
-
-        def take(size: int) -> Steps[bytes]:
-            nonlocal index, rest
-            parts = []
-            while size:
-                if not rest:
-                    index -= 1
-                    chunk = yield from self.sessions._fetch(self.head.chunk_id(index), self.deadline)
-                    want = min(CHUNK_BYTES, self.head.bytes - index * CHUNK_BYTES)
-                    rest = memoryview(chunk.value if chunk else b"")[:want]
-                    if len(rest) < want:
-                        raise _Mismatch
-                parts.append(rest[-size:])
-                rest, size = rest[:-size], size - len(parts[-1])
-            return b"".join(reversed(parts))
-
-        items = []
-        for _ in range(count):
-            length = int.from_bytes((yield from take(LENGTH_BYTES)), "big")
-            items.append((yield from take(length)))
-        return items[::-1], bytes(rest)
-
-    def last(self, count: int) -> Steps[list[bytes]]:
-        items, _ = yield from self.read(min(count, self.head.items))
-        if items:
-            session = yield from self.sessions._fetch(self.head_id, self.deadline)
-            after = _parse_head(session) if session else None
-            if not after or (after.generation, after.pops) != (self.head.generation, self.head.pops):
-                raise _Mismatch
-        return items
-
-    def renew(self) -> Steps[None]:
-        """Restarts the chunks' TTLs once half of the grace has passed. The other half allows for clock skew."""
-        head = self.head
-        if head.ttl_ms and abs(_now_ms() - head.renewed_ms) >= head.grace_ms / 2:
-            head.renewed_ms = _now_ms()
-            for start in range(0, head.chunks, RENEW_CHUNKS):
-                yield from self.write(self.touches(start, min(start + RENEW_CHUNKS, head.chunks)))
-
-    def append(self, data: bytes, count: int, at: int | None) -> Steps[int]:
-        head = self.head
-        if at not in (None, head.items):
-            raise Conflict(f"the conversation has {head.items} items, not {at}", head.revision, head.items)
-        _check_size("conversation.bytes", size := head.bytes + len(data), MAX_BYTES)
-        if size:
-            yield from self.renew()
-            ops = yield from self.stage(data)
-            yield from self.commit(replace(self.head, items=head.items + count, bytes=size), ops)
-        return self.head.items
-
-    def stage(self, data: bytes) -> Steps[list[pb.SessionOp]]:
-        """Returns the operations that add data. What does not fit one batch is written first, with a short TTL."""
-        head, ops = self.head, []
-        done = -head.bytes % CHUNK_BYTES
-        if data[:done]:
-            fill = pb.AppendRequest(id=head.chunk_id(head.chunks - 1), offset=CHUNK_BYTES - done, data=data[:done])
-            ops.append(pb.SessionOp(append=fill))
-
-        def puts(ttl: int) -> list[pb.SessionOp]:
-            return [
-                self.put(head.chunk_id((head.bytes + at) // CHUNK_BYTES), data[at : at + CHUNK_BYTES], ttl)
-                for at in range(done, min(done + BATCH_BYTES, len(data)), CHUNK_BYTES)
-            ]
-
-        while len(data) - done > BATCH_BYTES:
-            if head.revision:
-                yield from self.commit(self.head, puts(STAGED_TTL_MS))
-            else:  # no other writer knows this generation
-                yield from self.write(puts(STAGED_TTL_MS))
-            done += BATCH_BYTES
-        ops += self.touches(head.chunks, (head.bytes + done) // CHUNK_BYTES, head.chunk_ttl_ms or KEEP_TTL_MS)
-        return ops + puts(head.chunk_ttl_ms)
-
-    def pop(self) -> Steps[bytes | None]:
-        head = self.head
-        if not head.items:
-            return None
-        yield from self.renew()
-        (item,), rest = yield from self.read(1)
-        after = replace(head, items=head.items - 1, bytes=head.bytes - len(item) - LENGTH_BYTES, pops=head.pops + 1)
-        ops = self.deletes(after.chunks)
-        if rest:
-            ops.append(self.put(head.chunk_id(after.chunks - 1), rest, head.chunk_ttl_ms))
-        yield from self.commit(after, ops)
-        return item
-
-    def clear(self) -> Steps[None]:
-        if not self.head.revision:
-            return
-        delete_head = pb.SessionOp(delete=pb.DeleteRequest(id=self.head_id, if_revision=self.head.revision))
-        if len(ops := self.deletes(0)) < MAX_BATCH_OPS:
-            yield from self.write([delete_head, *ops])
-            return
-        # One batch cannot delete it. The marker has the leader delete whatever this client does not.
-        marker = pb.Session(id=f"conv-clear/{self.head.generation}", value=b"hastate: cleared conversation")
-        yield from self.write([delete_head, pb.SessionOp(put=pb.PutRequest(session=marker))])
-        ops.append(pb.SessionOp(delete=pb.DeleteRequest(id=marker.id)))
-        with suppress(Error, _Mismatch):
-            for start in range(0, len(ops), MAX_BATCH_OPS):
-                yield from self.write(ops[start : start + MAX_BATCH_OPS])
+def _clear_draft(draft: Draft, _deadline: float) -> Steps[None]:
+    draft.clear()
+    return done(None)
 
 
 class _ConversationOperations:
@@ -232,63 +41,84 @@ class _ConversationOperations:
         labels: Mapping[str, str] | None = None,
     ) -> None:
         """Makes no request. The append that creates the conversation fixes its `ttl` and `labels`."""
-        self._sessions, self.id, self._ttl_ms, self._labels = sessions, to_id(id), ttl_ms(ttl), dict(labels or {})
+        self._sessions, self.id = sessions, to_id(id)
         if not 0 < (size := len(required("id", self.id, str).encode())) <= MAX_ID_BYTES:
             raise InvalidArgument(f"a conversation ID has 1 to {MAX_ID_BYTES} bytes, not {size}")
-        self._head_id = f"conv/{self.id}"
+        self._handle = Handle(self.id, ttl_ms(ttl), text_map("labels", labels))
 
-    def _head(self, deadline: float) -> Steps[_Head]:
-        if session := (yield from self._sessions._fetch(self._head_id, deadline)):
-            return _parse_head(session)
-        return _Head(0, self._ttl_ms, self._labels, secrets.token_hex(16), _now_ms())
+    def _draft(self, edit: Callable[[Draft, float], Steps[T]], deadline: float) -> Steps[T]:
+        def operation(transaction: Transaction) -> Steps[T]:
+            return (yield from edit((yield from transaction.draft(self._handle, deadline)), deadline))
 
-    def _run(self, operation: Callable[[_Attempt], Steps[T]], timeout: Duration | None) -> Steps[T]:
+        return (yield from transact(self._sessions, operation, deadline))
+
+    def _run(
+        self,
+        direct: Callable[[Attempt], Steps[T]],
+        in_turn: Callable[[Draft, float], Steps[T]],
+        timeout: Duration | None,
+    ) -> Steps[T]:
         deadline, backoff, failed_at = deadline_in(timeout, self._sessions._timeout), Backoff(), 0
+        if (yield from current_turn(self._sessions, deadline)):
+            return (yield from self._draft(in_turn, deadline))
+        head_id = self._handle.head_id
         while True:
-            head = yield from self._head(deadline)
+            head = (yield from read_head(self._sessions, head_id, deadline)) or self._handle.new_head()
             try:
-                return (yield from operation(_Attempt(self._sessions, self._head_id, head, deadline)))
-            except _Mismatch:
+                return (yield from direct(Attempt(self._sessions, head_id, head, deadline)))
+            except Mismatch:
                 if head.revision == failed_at != 0:
                     raise Error(f"part of conversation {self.id!r} was deleted or overwritten: clear it") from None
                 failed_at = head.revision
-            if time.monotonic() + (delay := backoff.next()) >= deadline:
-                raise Conflict(f"other writers keep changing conversation {self.id!r}")
-            yield Wait(Signal(), delay)
+            yield from pause(backoff, deadline, Conflict(f"other writers keep changing conversation {self.id!r}"))
 
     def _append(self, *items: bytes, at: int | None = None, timeout: Duration | None = None) -> Steps[int]:
         """Adds all items or none, and returns the new length. Without items it only restarts the TTL.
 
         With `at`, raises Conflict unless the conversation has that length, which makes the call safe to repeat.
         """
-        size = sum(len(required("an item", item, bytes)) + LENGTH_BYTES for item in items)
-        _check_size("conversation.append_bytes", size, MAX_APPEND_BYTES)
-        data = b"".join(item + len(item).to_bytes(LENGTH_BYTES, "big") for item in items)
-        return (yield from self._run(lambda attempt: attempt.append(data, len(items), at), timeout))
+        check_size("conversation.append_bytes", stored_size(items), MAX_APPEND_BYTES)
+        return self._run(
+            lambda attempt: attempt.append(encode_items(items), len(items), at),
+            lambda draft, _: done(draft.append(items, at)),
+            timeout,
+        )
+
+    def _replace(self, *items: bytes, at: int | None = None, timeout: Duration | None = None) -> Steps[None]:
+        """Replaces all items in one step, and keeps the TTL and the labels.
+
+        With `at`, raises Conflict unless the conversation has that length, so that no newer item is lost.
+        """
+        deadline = deadline_in(timeout, self._sessions._timeout)
+        yield from self._draft(lambda draft, _: done(draft.replace(items, at)), deadline)
 
     def _items(self, last: int | None = None, *, timeout: Duration | None = None) -> Steps[list[bytes]]:
         """Returns all items, or up to `last` of the newest, oldest first."""
         if (count := MAX_BYTES if last is None else last) < 0:
             raise InvalidArgument(f"the number of items must not be negative, but is {last}")
-        return (yield from self._run(lambda attempt: attempt.last(count), timeout))
+        return self._run(lambda attempt: attempt.last(count), lambda draft, until: draft.last(count, until), timeout)
 
     def _length(self, *, timeout: Duration | None = None) -> Steps[int]:
         """Returns the number of items."""
-        return (yield from self._head(deadline_in(timeout, self._sessions._timeout))).items
+        return self._run(lambda attempt: done(attempt.head.items), lambda draft, _: done(draft.length), timeout)
 
     def _pop(self, *, timeout: Duration | None = None) -> Steps[bytes | None]:
         """Removes and returns the newest item, or None."""
-        return (yield from self._run(_Attempt.pop, timeout))
+        return self._run(Attempt.pop, Draft.pop, timeout)
 
     def _clear(self, *, timeout: Duration | None = None) -> Steps[None]:
         """Deletes the conversation."""
-        yield from self._run(_Attempt.clear, timeout)
+        return self._run(Attempt.clear, _clear_draft, timeout)
 
 
 class Conversation(_ConversationOperations):
-    """A list of items that survives failovers. Each call is atomic, and carries the epoch of its Sessions."""
+    """A list of items that survives failovers. Each call is atomic, and carries the epoch of its Sessions.
+
+    In a turn, its writes take effect together with the response.
+    """
 
     append = blocking(_ConversationOperations._append)
+    replace = blocking(_ConversationOperations._replace)
     items = blocking(_ConversationOperations._items)
     length = blocking(_ConversationOperations._length)
     pop = blocking(_ConversationOperations._pop)
@@ -299,6 +129,7 @@ class AsyncConversation(_ConversationOperations):
     """Conversation for asyncio. A write that is canceled may still be applied."""
 
     append = awaitable(_ConversationOperations._append)
+    replace = awaitable(_ConversationOperations._replace)
     items = awaitable(_ConversationOperations._items)
     length = awaitable(_ConversationOperations._length)
     pop = awaitable(_ConversationOperations._pop)

@@ -282,6 +282,7 @@ class _Interruption:
         self._lease = lease
         self._task: asyncio.Task[Any] | None = None
         self._interrupted = False
+        self._cause = ""  # unless it is the lease's
 
     async def __aenter__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -291,8 +292,9 @@ class _Interruption:
     def _on_end(self) -> None:
         call_soon(self._loop, self._interrupt)
 
-    def _interrupt(self) -> None:
+    def _interrupt(self, cause: str = "") -> None:
         if self._task and not self._interrupted:
+            self._cause = cause
             self._interrupted = self._task.cancel()
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -303,7 +305,7 @@ class _Interruption:
         if sys.version_info >= (3, 11) and task.uncancel():
             return  # someone else has canceled the task too
         if kind is asyncio.CancelledError:
-            raise NotPrimary(f"epoch {self._lease.epoch}: {self._lease._cause}") from None
+            raise NotPrimary(f"epoch {self._lease.epoch}: {self._cause or self._lease._cause}") from None
 
 
 class Work(Generic[S]):

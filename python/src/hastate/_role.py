@@ -17,6 +17,7 @@ from ._client import Sessions, as_blocking
 from ._errors import Error, Fenced, InvalidArgument, NotPrimary
 from ._sessions import LEASED, SessionOperations
 from ._signal import Signal
+from ._steps import Steps, Wait, awaitable
 from ._types import Model
 from .v1 import instance_pb2 as pb
 
@@ -47,6 +48,7 @@ class Lease(Generic[S]):
         self._serving = self._draining = False
         self._cause = "the lease has expired"
         self._ended = Signal()
+        self._drain = Signal()  # set from the start of a drain, and replaced if that is canceled
         self._background: threading.Thread | None = None  # runs while_primary
 
     @property
@@ -58,6 +60,23 @@ class Lease(Generic[S]):
     def ended(self) -> bool:
         """Whether this period has ended permanently."""
         return self._ended.is_set
+
+    @property
+    def draining(self) -> bool:
+        """Whether a planned change of the primary waits for the running requests. An endless stream should end then."""
+        return self._drain.is_set
+
+    @awaitable
+    def wait_for_drain(self) -> Steps[None]:
+        """Returns when `draining` is true."""
+        while not self.draining:
+            yield Wait(self._drain)
+
+    def _show_drain(self, announced: bool) -> None:
+        if announced or self._draining:
+            self._drain.set()
+        elif self.draining:
+            self._drain = Signal()
 
     def check(self) -> None:
         """Raises NotPrimary unless the lease is valid now. Call it before each action that others can see."""
@@ -90,6 +109,7 @@ class Role(Generic[S]):
         self.lease: Lease[S] | None = None
         self.closed = False
         self.has_background = False  # while_primary is registered
+        self.turns: list[str] = []  # the patterns that the gates are told
         self.newest = 0
         self.in_flight = self.queued = self.steps = 0
         self.progressed_at = time.monotonic()
@@ -147,7 +167,7 @@ class Role(Generic[S]):
     def _fenced(self, epoch: int) -> Fenced:
         return Fenced(f"epoch {epoch} is over: the newest is {self.newest}", epoch, self.newest)
 
-    def promote(self, epoch: int, start: float, length: float, timeout: float) -> None:
+    def promote(self, epoch: int, start: float, length: float, timeout: float, draining: bool) -> None:
         """Begins or renews a lease that counts from `start`, and waits for on_promote."""
         valid_until = start + length * (1 - CLOCK_RATE_ERROR)
         with self.changed:
@@ -159,6 +179,7 @@ class Role(Generic[S]):
             if not lease or lease.epoch != epoch:
                 lease = self._begin(epoch, length)
             lease._valid_until = max(lease._valid_until, valid_until)
+            lease._show_drain(draining)
             if lease._serving:
                 lease._ends_at = lease._valid_until
                 self._start_background(lease)
@@ -267,6 +288,7 @@ class Role(Generic[S]):
             lease = self.lease
             if lease and lease.epoch == epoch and grace:
                 lease._draining = True  # renewals still succeed, and keep the running work valid
+                lease._show_drain(True)
                 self.touch()
                 self.changed.wait_for(lambda: not self.in_flight or lease.ended, min(grace, timeout))
                 if epoch < self.newest:

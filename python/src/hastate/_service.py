@@ -81,7 +81,9 @@ class Service:
 
     def _get_info(self, *_: object) -> pb.GetInfoResponse:
         capabilities = [pb.CAPABILITY_STATUS, pb.CAPABILITY_LEASE, *([pb.CAPABILITY_LOAD] if self.load else [])]
-        return pb.GetInfoResponse(engine="python", capabilities=capabilities, clock_us=_clock_us())
+        return pb.GetInfoResponse(
+            engine="python", capabilities=capabilities, clock_us=_clock_us(), turns=self.role.turns
+        )
 
     def _model(self) -> common_pb2.ModelRef | None:
         model = self.role.model
@@ -138,7 +140,7 @@ class Service:
         model, wanted = self.role.model, to_model(request.model)
         if model and wanted and wanted.digest and not same_model(model, wanted):
             raise Error(f"this server has {model}, but the group requires {wanted.digest!r}")
-        self.role.promote(request.epoch, start, request.lease_ms / 1000, _time_left(context))
+        self.role.promote(request.epoch, start, request.lease_ms / 1000, _time_left(context), request.draining)
         return pb.PromoteResponse(state=self._status().state, model=self._model(), clock_us=_clock_us())
 
     def _demote(self, request: pb.DemoteRequest, context: grpc.ServicerContext) -> pb.DemoteResponse:

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextvars import ContextVar
 
-from ._arguments import ID, Duration, deadline_in, required, to_id
+from ._arguments import ID, Duration, deadline_in, required, text_map, to_id
 from ._batch import Batch, Result
 from ._errors import Fenced, NotFound
 from ._pool import Pool
@@ -191,7 +191,7 @@ class SessionOperations:
         request = pb.FindRequest(
             group=self.group,
             prefix=prefix,
-            labels=labels,
+            labels=text_map("labels", labels),
             page_size=PAGE_SIZE,
             keys_only=keys_only,
             level=_level(local),
@@ -215,6 +215,7 @@ class SessionOperations:
         timeout: Duration | None = None,
     ) -> Steps[Usage]:
         """Counts the sessions that `list` would yield, and their bytes. The timeout applies to each part."""
+        labels = text_map("labels", labels)
         request = pb.CountRequest(group=self.group, prefix=prefix, labels=labels, level=_level(local), paged=True)
         total = Usage(0, 0)
         while True:

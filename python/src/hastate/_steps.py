@@ -14,9 +14,10 @@ import functools
 import random
 import threading
 import time
-from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterable
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterable, Iterator
 from typing import Any, ParamSpec, TypeVar
 
+from ._errors import Unavailable
 from ._loops import Loop, Timer, blocking_loop, call_soon
 from ._signal import Signal
 
@@ -69,6 +70,12 @@ Steps = Generator[Wait, None, T]
 Stream = Generator[Wait | T, None, None]
 
 
+def done(result: T) -> Steps[T]:
+    """Returns an operation that does not wait."""
+    yield from ()
+    return result
+
+
 class Backoff:
     """Delays between attempts, jittered so that the clients of a lost node do not return all at once."""
 
@@ -102,6 +109,14 @@ class Semaphore:
                 self.release()
             raise
         return self._leave(turn)
+
+    def hold(self, deadline: float) -> Steps[contextlib.ExitStack]:
+        """Acquires the semaphore, and returns the context manager that releases it."""
+        if not (yield from self.acquire(deadline)):
+            raise Unavailable("timed out behind another call on the same conversation")
+        held = contextlib.ExitStack()
+        held.callback(self.release)
+        return held
 
     def _leave(self, turn: Signal) -> bool:
         with self._lock:
@@ -217,22 +232,57 @@ def iterable(operation: Callable[P, Stream[T]]) -> Callable[P, Generator[T, None
     return method
 
 
+class _AsyncItems(AsyncGenerator[T, None]):
+    """The items of a streaming operation. Unlike a generator, it goes on after a canceled wait for the next one."""
+
+    def __init__(self, steps: Stream[Any], *, paged: bool) -> None:
+        self._steps = steps
+        self._paged = paged
+        self._page: Iterator[T] = iter(())
+        self._wait: Wait | None = None
+        self._waiting = False
+
+    async def asend(self, value: None) -> T:
+        if self._waiting:
+            raise RuntimeError("another task is already waiting for the next item")
+        while True:
+            for item in self._page:
+                return item
+            if self._wait:
+                await self._finish_wait(self._wait)
+            step = next(self._steps, None)
+            if step is None:
+                raise StopAsyncIteration
+            if isinstance(step, Wait):
+                self._wait = step
+            else:
+                self._page = iter(step if self._paged else [step])
+
+    async def _finish_wait(self, wait: Wait) -> None:
+        began, wakeup = time.monotonic(), _Wakeup(wait)
+        self._waiting = True
+        try:
+            await wakeup.future
+            self._wait = None
+        except asyncio.CancelledError:
+            if wait.timeout is not None:
+                self._wait = Wait(wait.signal, wait.timeout - (time.monotonic() - began))
+            raise
+        finally:
+            self._waiting = False
+            wakeup.close()
+
+    async def athrow(self, kind: Any, value: Any = None, traceback: Any = None) -> T:
+        """Ends the operation. `aclose` calls it."""
+        self._page, self._wait = iter(()), None
+        self._steps.close()
+        raise value or kind
+
+
 def async_iterable(operation: Callable[P, Stream[T]]) -> Callable[P, AsyncGenerator[T, None]]:
     @functools.wraps(operation)
-    async def method(*args: P.args, **kwargs: P.kwargs) -> AsyncGenerator[T, None]:
-        steps = operation(*args, **kwargs)
-        try:
-            for step in steps:
-                if not isinstance(step, Wait):
-                    yield step
-                    continue
-                wakeup = _Wakeup(step)
-                try:
-                    await wakeup.future
-                finally:
-                    wakeup.close()
-        finally:
-            steps.close()
+    def method(*args: P.args, **kwargs: P.kwargs) -> AsyncGenerator[T, None]:
+        return _AsyncItems(operation(*args, **kwargs), paged=False)
 
     return method
 
@@ -248,13 +298,10 @@ def paged(pages: Callable[P, Generator[Iterable[T], None, None]]) -> Callable[P,
     return method
 
 
-def async_paged(pages: Callable[P, AsyncGenerator[Iterable[T], None]]) -> Callable[P, AsyncGenerator[T, None]]:
+def async_paged(pages: Callable[P, Stream[Iterable[T]]]) -> Callable[P, AsyncGenerator[T, None]]:
     @functools.wraps(pages)
-    async def method(*args: P.args, **kwargs: P.kwargs) -> AsyncGenerator[T, None]:
-        async with contextlib.aclosing(pages(*args, **kwargs)) as stream:
-            async for page in stream:
-                for item in page:
-                    yield item
+    def method(*args: P.args, **kwargs: P.kwargs) -> AsyncGenerator[T, None]:
+        return _AsyncItems(pages(*args, **kwargs), paged=True)
 
     return method
 

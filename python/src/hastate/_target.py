@@ -109,6 +109,7 @@ def own_node() -> Target | None:
 
 
 def resolve(endpoints: str | Sequence[str] | None, context: str | None, tls: TLS | None, plaintext: bool) -> Target:
+    named = endpoints is not None  # a program that names its nodes must not get an operator's certificate
     if endpoints is None and not context:
         endpoints = os.environ.get("HACTL_ENDPOINTS") or None
     node = own_node() if endpoints is None and not context else None
@@ -120,7 +121,7 @@ def resolve(endpoints: str | Sequence[str] | None, context: str | None, tls: TLS
     current, contexts = _load(path, required=bool(context) or not (target.endpoints or node))
     if node and not current:  # all of the program's own settings come before those that it inherits
         return target.over(node)
-    if name := context or current:
+    if name := context or ("" if named else current):
         if name not in contexts:
             raise InvalidArgument(f"context {name!r} is not in {path}: see hactl context list")
         base = contexts[name]
