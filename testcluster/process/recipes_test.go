@@ -91,6 +91,7 @@ func TestRecipesUpgrade(t *testing.T) {
 			`", "max_tokens": 20, "messages": [{"role": "user", "content": "Hello"}]}'`
 	}
 	requests := map[string]string{
+		"langgraph-agent":        "'/chats/ann?text=one' {}",
 		"more-models-than-gpus":  chat("qwen3"),
 		"one-model-across-hosts": chat("big"),
 		"python-model":           `/predict '{"input": 21}'`,
@@ -99,6 +100,7 @@ func TestRecipesUpgrade(t *testing.T) {
 	}
 	// The last release's pages lack the lines that begin with these.
 	upgradeEdits := map[string]string{
+		"langgraph-agent":        "backup_to:",
 		"one-model-across-hosts": "    trusted_network:",
 		"stateful-go-server":     "backup_to:",
 		"stateful-python-server": "backup_to:",
@@ -135,6 +137,9 @@ func forEachRecipe(t *testing.T, deb string, test func(s *site, name string, r r
 	ownBinds := map[string]func(*testing.T) []string{
 		"litellm":               litellmPrerequisites,
 		"more-models-than-gpus": ollamaPrerequisites,
+		"langgraph-agent": func(t *testing.T) []string {
+			return []string{pythonPrefix(t) + ":/opt/venv", pythonSource(t) + "/hastate:/opt/agent/hastate"}
+		},
 		"stateful-python-server": func(t *testing.T) []string {
 			return []string{
 				pythonPrefix(t) + ":/opt/venv", pythonSource(t) + "/hastate:/opt/notes/v1/hastate",
@@ -161,7 +166,7 @@ func forEachRecipe(t *testing.T, deb string, test func(s *site, name string, r r
 			s := newSite(t, deb, hosts, binds...)
 			for _, host := range hosts {
 				s.on(host, "systemctl set-environment LLAMA_ARG_THREADS=1")
-				s.on(host, "mkdir -p /mnt/backups/notes")
+				s.on(host, "mkdir -p /mnt/backups/notes /mnt/backups/agent")
 			}
 			s.on(operatorHost, "ln -s /srv/notes /srv/speech.wav .")
 			test(s, name, r)
@@ -339,4 +344,36 @@ func followLocally(t *testing.T, dir, script string, env ...string) string {
 		"TMPDIR="+memdir.New(t),
 		"PATH="+filepath.Dir(hactlPath)+":"+os.Getenv("PATH"))
 	return runScript(t, `exec ../scripted/isolated.sh env -C "$DIR" -u SCRIPT bash -ec "$SCRIPT"`, "-eu", env...)
+}
+
+// TestTryIt_LangGraph rehearses the recipe on one machine.
+func TestTryIt_LangGraph(t *testing.T) {
+	dir := memdir.New(t)
+	r := parseRecipe(t, strings.NewReplacer(
+		"10.0.0.", "127.0.0.",
+		"/opt/venv", pythonPrefix(t),
+		"/opt/agent", dir,
+		"/mnt/backups/agent", "none",
+		"  scp ", "  : ",
+		"  ssh ", "  : ",
+		"hactl apply", "# hactl apply",
+		"hanode gate prod/app-gate", "hactl up --dir prod",
+	).Replace(read(t, "../../docs/recipes/langgraph-agent.md")))
+	r.check(t, followLocally(t, dir, r.script, "PYTHONPATH="+pythonSource(t)))
+}
+
+func TestTryIt_FirstCluster(t *testing.T) {
+	r := parseRecipe(t, read(t, "../../docs/first-cluster.md"))
+	dir := memdir.New(t)
+
+	// Only the installation needs the network.
+	const lastStep = "@grpc/proto-loader\n"
+	install, rest, _ := strings.Cut(r.script, lastStep)
+	install = strings.ReplaceAll(install, "/PATH/TO/hastate", `"$OLDPWD"`)
+	runScript(t, "cd ../..\ncd \"$DIR\"\n"+install+lastStep, "-eu", "DIR="+dir)
+
+	// The long lease of wan keeps a busy machine from causing a failover.
+	rest = "trap 'kill $(jobs -p) 2>/dev/null || true' EXIT\n" + strings.Replace(rest, " run ", " run --profile wan ", 1)
+	r.check(t, runScript(t, `exec ../scripted/isolated.sh env -C "$DIR" -u SCRIPT bash -ec "$SCRIPT"`, "-eu",
+		"SCRIPT="+rest, "DIR="+dir, "PATH="+filepath.Dir(hactlPath)+":"+os.Getenv("PATH")))
 }
