@@ -151,6 +151,10 @@ func (m *machine) tickFencing(now clock.Instant) {
 		m.markSilenced(now)
 		return
 	}
+	if now >= m.fence.killAt && m.hold.stopsByItself() && m.hasNotReacted() {
+		m.fence.timedOut = true
+		m.fence.killAt = never
+	}
 	if m.fence.timedOut && !m.hold.promoting && now >= m.hold.timerBound {
 		// Its own timer has stopped it. It is a candidate again once it has confirmed that.
 		m.markSilenced(now)
@@ -178,6 +182,14 @@ func (m *machine) tickFencing(now clock.Instant) {
 		}
 		m.emit(actKill{epoch: m.lease.Epoch(), reason: m.fence.reason, timeout: max(m.hold.margin, time.Second)})
 	}
+}
+
+// hasNotReacted reports whether the instance's last word is that it is a working primary. One that runs
+// would have reported the end of its lease.
+func (m *machine) hasNotReacted() bool {
+	works := m.status.State == pb.InstanceState_INSTANCE_STATE_READY ||
+		m.status.State == pb.InstanceState_INSTANCE_STATE_DRAINING
+	return m.unresponsive() || (works && m.status.Role == pb.Role_ROLE_PRIMARY)
 }
 
 // demoteAfterPromote schedules a Demote now that the last Promote call of an ended epoch has

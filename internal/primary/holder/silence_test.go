@@ -55,6 +55,17 @@ func TestSilentServerLosesTheRoleAndLives(t *testing.T) {
 	}
 }
 
+func TestSilentServerLivesThroughAForcedFailover(t *testing.T) {
+	for role, killed := range map[pb.Role]bool{pb.Role_ROLE_PRIMARY: false, pb.Role_ROLE_STANDBY: true} {
+		s := timedScript(t)
+		s.do(1031*ms, evFence{id: 1, req: &peerpb.FenceRequest{Epoch: 5}})
+		s.do(1032*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_READY, Role: role}})
+		if got := s.do(2000*ms, evTimer{}); strings.Contains(got, "kill") != killed {
+			t.Errorf("after the report of %v: %s", role, got)
+		}
+	}
+}
+
 func TestRenewalsAnnounceADrain(t *testing.T) {
 	s := timedScript(t)
 	s.m.gated = true

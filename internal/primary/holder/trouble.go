@@ -52,7 +52,6 @@ func (m *machine) checkHealth(now clock.Instant) {
 			m.backOff(now, why) // the status may arrive before the Promote call fails
 		}
 		m.fence.unhealthy = true
-		m.fence.timedOut = m.unresponsive() && m.hold.stopsByItself()
 		// Release the epoch, unless the leader is waiting for the fence: its Handover is quicker.
 		if len(m.fence.waiters) == 0 {
 			m.fence.release = true
