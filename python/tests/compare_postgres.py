@@ -14,6 +14,7 @@ import subprocess
 import tempfile
 import time
 from pathlib import Path
+from typing import TypedDict
 
 from cluster import ROOT, Cluster, free_address, wait_for
 from langgraph.checkpoint.memory import InMemorySaver
@@ -109,6 +110,27 @@ async def compare(client, url, lengths):
             print(length, *medians, f"{stored:.1f}", sep=" | ", flush=True)
 
 
+async def time_reads(sessions, lengths):
+    """Reads the newest checkpoint of threads whose state has one size, with a checkpointer that has nothing cached."""
+
+    class Latest(TypedDict):
+        message: str
+
+    builder = StateGraph(Latest).add_node("answer", lambda _: {"message": text(2 * turn + 1)}).add_edge(START, "answer")
+    graph, times = builder.compile(checkpointer=Checkpointer(sessions)), []
+    for turn in range(max(lengths)):
+        async with atomically(sessions):
+            await graph.ainvoke({"message": text(2 * turn)}, THREAD)
+        if any(0 < length - turn <= SAMPLES for length in lengths):
+            began = time.perf_counter()
+            await Checkpointer(sessions).aget_tuple(THREAD)
+            times.append(time.perf_counter() - began)
+        if turn + 1 in lengths:
+            print(
+                f"a first read after {turn + 1} turns: {statistics.median(times[-SAMPLES:]) * 1000:.1f} ms", flush=True
+            )
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--postgres", required=True, help="the directory of its programs")
@@ -119,7 +141,9 @@ def main():
         postgres(options.postgres) as url,
         Cluster(Path(directory), flags=["--profile", "wan"]) as cluster,
     ):
-        asyncio.run(compare(cluster.client(hastate.AsyncClient), url, options.turns))
+        client = cluster.client(hastate.AsyncClient)
+        asyncio.run(compare(client, url, options.turns))
+        asyncio.run(time_reads(client.sessions("reads"), options.turns))
 
 
 main()

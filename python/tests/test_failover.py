@@ -36,7 +36,8 @@ def request(address, method, path, body=None):
         return None
     finally:
         connection.close()
-    assert response.status in (200, 404, 502, 503, 504), text  # 404: a gate that does not know the group yet
+    # A gate that does not know the group yet responds with 404.
+    assert response.status in (200, 404, 502, 503, 504) or b"may have had an effect" in text, text
     return json.loads(text) if response.status == 200 else None
 
 

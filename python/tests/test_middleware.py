@@ -216,3 +216,15 @@ def test_a_drain_ends_idle_streams_and_waits_for_the_others(app, monkeypatch):
             assert not lease.draining
 
     asyncio.run(run())
+
+
+def test_a_malformed_turn_stops_the_start(node):  # noqa: F811
+    app = FastAPI()
+    app.add_middleware(hastate.PrimaryMiddleware, instance=node.instance, turns=["POST /chats/{id}"])
+
+    async def run():
+        assert "must look like POST:/chats/*" in await Exchange(app, "lifespan", first="lifespan.startup").next(
+            "message"
+        )
+
+    asyncio.run(run())

@@ -55,13 +55,23 @@ class PrimaryMiddleware:
         self.app = app
         self._instance = instance
         self._exempt = frozenset([exempt] if isinstance(exempt, str) else exempt)
-        self._turns = Turns(app, turns)
-        if self._turns.patterns and instance._server:
-            raise Error("the instance has started before its turns were known: let the middleware start it")
-        instance._role.turns += self._turns.patterns
+        # Frameworks create a middleware during the lifespan call, where a server would hide an exception.
+        self._mistake: Error | None = None
+        try:
+            self._turns = Turns(app, turns)
+            if self._turns.patterns and instance._server:
+                raise Error("the instance has started before its turns were known: let the middleware start it")
+            instance._role.turns += self._turns.patterns
+        except Error as error:
+            self._mistake = error
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["type"] == "lifespan":
+        if self._mistake:
+            if scope["type"] != "lifespan":
+                raise self._mistake
+            await receive()
+            await send({"type": "lifespan.startup.failed", "message": str(self._mistake)})
+        elif scope["type"] == "lifespan":
             await self._live(scope, receive, send)
         elif scope["path"] in self._exempt and not self._turns.match(scope):
             await self.app(scope, receive, send)
