@@ -8,6 +8,7 @@ import argparse
 import asyncio
 import contextlib
 import os
+import re
 import shutil
 import statistics
 import subprocess
@@ -26,7 +27,8 @@ from hastate._transaction import atomically
 from hastate.langgraph import Checkpointer
 
 QUESTION, ANSWER, SAMPLES = 100, 400, 9
-PROSE = "".join(page.read_text() for page in sorted(ROOT.parent.glob("[dc]*/**/*.md")))
+SOURCES = "".join(path.read_text() for path in sorted(ROOT.parent.glob("internal/**/*.go")))
+PROSE = " ".join(re.findall(r"(?m)^\s*// (?!SPDX)(.*)", SOURCES))  # this repository's comments
 THREAD = {"configurable": {"thread_id": "chat"}}
 TURNS = "hastate, as turns"
 
