@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/base/turn"
 	"github.com/hastate/hastate/internal/security/auth"
-	"github.com/hastate/hastate/internal/state/turn"
 )
 
 // abortDelay is how long a response may still block on its client after the lease has ended.

@@ -18,7 +18,7 @@ import (
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/sockets"
-	"github.com/hastate/hastate/internal/state/turn"
+	"github.com/hastate/hastate/internal/base/turn"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

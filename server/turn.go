@@ -13,7 +13,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/internal/state/turn"
+	"github.com/hastate/hastate/internal/base/turn"
 )
 
 // maxTurnBytes limits the body of a turn's request, and that of its response.

@@ -67,7 +67,7 @@ def restart(host):
 
 
 def test_patterns():
-    """internal/state/turn has the same cases."""
+    """internal/base/turn has the same cases."""
     turns = Turns(None, ["POST:/chats/*/turns", "PUT:/runs/**", "POST:/"])
     matching = ["POST /chats/1/turns", "PUT /runs/1/2", "POST /"]
     others = ["GET /chats/1/turns", "POST /chats/1", "POST /chats/1/2/turns", "POST /chats/1/turns/", "PUT /runs"]

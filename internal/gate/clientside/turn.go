@@ -8,11 +8,11 @@ import (
 	"errors"
 	"net/http"
 
+	"github.com/hastate/hastate/internal/base/turn"
 	"github.com/hastate/hastate/internal/engine/kinds"
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/protocol"
 	"github.com/hastate/hastate/internal/gate/upstream"
-	"github.com/hastate/hastate/internal/state/turn"
 )
 
 // primaryTurns are the requests that the primary of one epoch runs once for each key.

@@ -11,9 +11,9 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/hastate/hastate/internal/base/turn"
 	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/gate/routing"
-	"github.com/hastate/hastate/internal/state/turn"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
 )
 
