@@ -133,7 +133,12 @@ func runTurn(w http.ResponseWriter, r *http.Request, lease *Lease, handle handle
 	return response.finish()
 }
 
-func commitTurn(ctx context.Context, transaction *client.Transaction, record *turnRecord, response *turnResponse) error {
+func commitTurn(
+	ctx context.Context,
+	transaction *client.Transaction,
+	record *turnRecord,
+	response *turnResponse,
+) error {
 	if record == nil {
 		return transaction.Commit(ctx)
 	}

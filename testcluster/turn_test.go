@@ -117,7 +117,10 @@ func (h *turnHosts) wantStatus(want int, path string, headers ...string) (http.H
 
 func (h *turnHosts) wantChat(want string) {
 	h.t.Helper()
-	wantItems(h.t, h.Client().Sessions("").Conversation("chat", client.ConversationOptions{}), bytes.Fields([]byte(want))...)
+	wantItems(
+		h.t,
+		h.Client().Sessions("").Conversation("chat", client.ConversationOptions{}),
+		bytes.Fields([]byte(want))...)
 }
 
 func TestTurn_ARepeatGetsTheStoredResponse(t *testing.T) {
@@ -143,8 +146,14 @@ func TestTurn_ARepeatGetsTheStoredResponse(t *testing.T) {
 		sessions := h.Client().Sessions("")
 		stored := storedSessions(t, sessions)
 		for _, session := range stored {
-			if session.GetLabels()["user"] != "1" || strings.HasPrefix(session.GetId(), "turn") == (session.GetTtlMs() == 0) {
-				t.Errorf("%s has the labels %v and the TTL %d", session.GetId(), session.GetLabels(), session.GetTtlMs())
+			if session.GetLabels()["user"] != "1" ||
+				strings.HasPrefix(session.GetId(), "turn") == (session.GetTtlMs() == 0) {
+				t.Errorf(
+					"%s has the labels %v and the TTL %d",
+					session.GetId(),
+					session.GetLabels(),
+					session.GetTtlMs(),
+				)
 			}
 		}
 		h.wantStatus(200, path, key, "k", "Authorization", "Bearer other")

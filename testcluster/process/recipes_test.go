@@ -373,7 +373,12 @@ func TestTryIt_FirstCluster(t *testing.T) {
 	runScript(t, "cd ../..\ncd \"$DIR\"\n"+install+lastStep, "-eu", "DIR="+dir)
 
 	// The long lease of wan keeps a busy machine from causing a failover.
-	rest = "trap 'kill $(jobs -p) 2>/dev/null || true' EXIT\n" + strings.Replace(rest, " run ", " run --profile wan ", 1)
+	rest = "trap 'kill $(jobs -p) 2>/dev/null || true' EXIT\n" + strings.Replace(
+		rest,
+		" run ",
+		" run --profile wan ",
+		1,
+	)
 	r.check(t, runScript(t, `exec ../scripted/isolated.sh env -C "$DIR" -u SCRIPT bash -ec "$SCRIPT"`, "-eu",
 		"SCRIPT="+rest, "DIR="+dir, "PATH="+filepath.Dir(hactlPath)+":"+os.Getenv("PATH")))
 }

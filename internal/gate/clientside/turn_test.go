@@ -92,7 +92,8 @@ func TestTurn_GivingUpInvitesNoRetry(t *testing.T) {
 
 			res, text := gatetest.Ask(t, older, http.MethodPost, "/a", "{}")
 			invites := res.Header.Get("Retry-After") != "" || res.Header.Get("X-Should-Retry") != "false"
-			if res.StatusCode != http.StatusBadGateway || invites || calls.Load() != 0 || !strings.Contains(text, "an effect") {
+			if res.StatusCode != http.StatusBadGateway || invites || calls.Load() != 0 ||
+				!strings.Contains(text, "an effect") {
 				t.Errorf("%s: got %d %v %s, and %d calls", next, res.StatusCode, res.Header, text, calls.Load())
 			}
 		})

@@ -41,7 +41,13 @@ func TestSilentServerLosesTheRoleAndLives(t *testing.T) {
 	failDemotions := func(from int) (actions string) {
 		for second := range cleanupTries + 1 {
 			now := 2000 * ms * time.Duration(from+second)
-			actions += s.do(now, evDemoted{epoch: 5, call: s.m.cleanup.call, err: timeout}) + s.do(now+1500*ms, evTimer{})
+			actions += s.do(
+				now,
+				evDemoted{epoch: 5, call: s.m.cleanup.call, err: timeout},
+			) + s.do(
+				now+1500*ms,
+				evTimer{},
+			)
 		}
 		return actions
 	}
