@@ -201,13 +201,14 @@ func TestTransaction(t *testing.T) {
 		one, two, large := []byte("one"), []byte("two"), bytes.Repeat([]byte("x"), 700_000)
 
 		// An append follows that of a faster writer.
+		ok(chat.Append(outside, one))
 		ctx, transaction := s.Begin(outside)
 		ok(chat.Append(ctx, large))
 		ok(log.Append(ctx, one))
-		ok(chat.Append(outside, one))
+		ok(chat.Append(outside, two))
 		wantItems(t, log)
 		ok(nil, transaction.Commit(ctx))
-		wantItems(t, chat, one, large)
+		wantItems(t, chat, one, two, large)
 
 		// An edit of items that have changed fails, and so do the other writes.
 		ctx, transaction = s.Begin(outside)
@@ -232,11 +233,9 @@ func TestTransaction(t *testing.T) {
 		}
 		ok(nil, transaction.Commit(ctx))
 		wantItems(t, chat, one, two)
-		wait.Until(t, Patience, func() error {
-			if left := len(storedSessions(t, s)); left != 2 {
-				return fmt.Errorf("%d sessions are left", left)
-			}
-			return nil
-		})
+		wait.Elapse(time.Minute) // the leader deletes them
+		if left := len(storedSessions(t, s)); left != 2 {
+			t.Errorf("%d sessions are left", left)
+		}
 	})
 }

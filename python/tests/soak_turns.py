@@ -78,11 +78,11 @@ def inject(fault, cluster, client):
 
 
 def await_standby(cluster):
-    deadline = time.monotonic() + 300
     status = [BIN / "hactl", "--endpoints", cluster.endpoints[-1], "status"]
+    deadline = time.monotonic() + 300
     while not re.search(r"(?m)^standbys of .*: 1 of", subprocess.run(status, capture_output=True, text=True).stdout):
         assert time.monotonic() < deadline, "no standby"
-        time.sleep(0.3)
+        time.sleep(1)
 
 
 def run(cluster, client, runs, options):

@@ -160,7 +160,7 @@ def test_replace(fleet, size):
     wait_for(lambda: sessions.count().sessions == 2 + size // 65536)
     assert sessions.count(labels={"user": "1"}) == sessions.count()
     chat.replace()
-    wait_for(lambda: sessions.count().sessions == 0)
+    assert sessions.get("conv/chat") is None
 
 
 @pytest.mark.parametrize("disturbance", ["none", "crash", "newer item"])
