@@ -89,7 +89,7 @@ class Chat:
         self.turns = turns
 
 
-async def compare(client, url, lengths):
+async def compare(client, url, lengths, whole):
     sessions = client.sessions("turns")
     async with AsyncPostgresSaver.from_conn_string(url) as saver:
         await saver.setup()
@@ -101,7 +101,7 @@ async def compare(client, url, lengths):
         }
         print("turns", *chats, "bytes stored for each of the text", sep=" | ")
         for length in lengths:
-            while chats[TURNS].turns < length - SAMPLES:
+            while chats[TURNS].turns < length - SAMPLES and length <= whole:
                 await chats[TURNS].turn()
             for chat in chats.values():
                 if chat.turns < length - SAMPLES:
@@ -109,7 +109,7 @@ async def compare(client, url, lengths):
             rounds = [[await chat.turn() for chat in chats.values()] for _ in range(SAMPLES)]
             medians = [f"{statistics.median(times) * 1000:.1f} ms" for times in zip(*rounds, strict=True)]
             stored = (await sessions.count()).bytes / sum(len(text(n).encode()) for n in range(2 * length))
-            print(length, *medians, f"{stored:.1f}", sep=" | ", flush=True)
+            print(length, *medians, f"{stored:.1f}" if length <= whole else "", sep=" | ", flush=True)
 
 
 async def time_reads(sessions, lengths):
@@ -137,6 +137,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--postgres", required=True, help="the directory of its programs")
     parser.add_argument("--turns", type=int, nargs="+", default=[10, 100, 1000])
+    parser.add_argument("--whole", type=int, default=1000, help="skip turns beyond this length, and report no size")
     options = parser.parse_args()
     with (
         tempfile.TemporaryDirectory() as directory,
@@ -144,7 +145,7 @@ def main():
         Cluster(Path(directory), flags=["--profile", "wan"]) as cluster,
     ):
         client = cluster.client(hastate.AsyncClient)
-        asyncio.run(compare(client, url, options.turns))
+        asyncio.run(compare(client, url, options.turns, options.whole))
         asyncio.run(time_reads(client.sessions("reads"), options.turns))
 
 
