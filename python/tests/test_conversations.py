@@ -13,7 +13,7 @@ import pytest
 from cluster import PATIENCE, ROOT, Cluster, hactl, wait_for
 
 import hastate
-from hastate import _conversation
+from hastate import _chunks
 
 
 @pytest.fixture
@@ -108,8 +108,8 @@ def test_old_chunks_are_renewed(sessions, monkeypatch):
     first = next(sessions.list("conv-data/"))
     chat.append(b"soon")
     assert (first.ttl, sessions.get(first.id).revision) == (5 * 3600, first.revision)
-    later = _conversation._now_ms() + 1_800_000
-    monkeypatch.setattr(_conversation, "_now_ms", lambda: later)
+    later = _chunks.now_ms() + 1_800_000
+    monkeypatch.setattr(_chunks, "now_ms", lambda: later)
     chat.append(b"later")
     assert sessions.get(first.id).revision > first.revision
 

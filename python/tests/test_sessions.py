@@ -2,8 +2,8 @@
 import asyncio
 import contextlib
 import functools
-import inspect
 import pickle
+from collections.abc import AsyncGenerator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -22,7 +22,7 @@ class Blocking:
     def __getattr__(self, name):
         def call(*args, **kwargs):
             result = getattr(self.target, name)(*args, **kwargs)
-            return self.items(result) if inspect.isasyncgen(result) else self.loop.run_until_complete(result)
+            return self.items(result) if isinstance(result, AsyncGenerator) else self.loop.run_until_complete(result)
 
         return call
 
