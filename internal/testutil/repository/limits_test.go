@@ -20,7 +20,7 @@ var internalLimits = []string{
 	"textserver.prompt_bytes", "textserver.requests",
 }
 
-var pythonLimit = regexp.MustCompile(`(?:LimitExceeded\(message, |_check_size\()"([^"]+)"`)
+var pythonLimit = regexp.MustCompile(`(?:LimitExceeded\(message, |check_size\()"([^"]+)"`)
 
 func TestTableOfLimitsMatchesTheCode(t *testing.T) {
 	documented := documentedLimits(t)
