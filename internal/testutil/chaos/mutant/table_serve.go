@@ -219,7 +219,7 @@ var modelMutants = []Mutant{
 		What: "A model server whose status is late once counts as down: a primary that is only slow loses its lease.",
 		Changes: []Change{{
 			File: "internal/engine/adapter/view.go",
-			Old:  `	isDown := v.silence > time.Duration(v.failAfter)*v.interval`,
+			Old:  `	isDown := v.silence > max(time.Duration(v.failAfter)*v.interval, v.lease)`,
 			New:  `	isDown := v.silence >= v.interval`,
 		}},
 		Guarantee: "G6",
