@@ -6,6 +6,9 @@ model, the script continues a response that ends the prompt, and otherwise start
 
 A message that ends with "#dictate CALLS" makes the tool calls in that JSON list.
 
+A prompt with "#say HEX#" goes on with the text that HEX encodes, in any chat template. That text begins with the rest
+of the prompt. If the prompt differs from it by more than white space, the script says "mismatch".
+
 A prompt with "hold TAG at WORD" pauses its request after WORD for as long as the file $SCRIPT_DIR/hold exists.
 The engine then appends "TAG PID" to $SCRIPT_DIR/held.
 
@@ -68,15 +71,19 @@ def compose(prompt: str) -> tuple[str, str]:
 
 def remainder(script: str, written: str) -> str | None:
     """Returns what follows written in script, ignoring case and white space, or None if it is not a prefix."""
-    match = re.match("".join(r"\s*" + re.escape(c) for c in written if not c.isspace()), script, re.IGNORECASE)
-    if not match:
+    wanted = "".join(written.split()).lower()
+    if not "".join(script.split()).lower().startswith(wanted):
         return None
-    rest = script[match.end() :]
+    ends = [0, *(i + 1 for i, c in enumerate(script) if not c.isspace())]
+    rest = script[ends[len(wanted)] :]
     return rest[min(len(written) - len(written.rstrip()), len(rest) - len(rest.lstrip())) :]
 
 
 def plan(prompt: str) -> tuple[str, str]:
     """Returns the text to generate after prompt, and the whole answer without its reasoning."""
+    if said := re.search(r"#say ([0-9a-f]+)#", prompt):
+        rest = remainder(bytes.fromhex(said[1]).decode(), prompt[said.end() :])
+        return ("mismatch", "mismatch") if rest is None else (rest, rest)
     head, header, written = prompt.rpartition(ASSISTANT)
     reasoning, answer = compose(head if header else prompt)
     whole = f"<think>\n{reasoning}\n</think>\n\n{answer}"

@@ -48,6 +48,13 @@ test-weights: ## cut a real model's streams at every event, on llama.cpp, Ollama
 test-weights-sample: ## the hard cuts and one chat template, on llama.cpp only
 	@$(call weights_test,-test.skip TestCalls)
 
+.PHONY: test-families
+test-families: ## cut the tool calls of ten model families at every event, on llama.cpp, vLLM and SGLang: a table; RUN=vllm/kimi
+	@llama='$(LLAMA_SERVER)' && llama=$${llama:-$$(scripts/model-server.sh llama-server)} && templates=$$($(SCRIPTED)/install_templates.sh) && \
+		vllm=$$($(call server_env,vllm,$(VLLM_ENV))) && sglang=$$($(call server_env,sglang,$(SGLANG_ENV))) && \
+		go test -count=1 -timeout 120m -exec $(abspath $(SCRIPTED))/isolated.sh -v -run '^TestFamilies$$/$(RUN)' ./testcluster/weights \
+			-args -all -templates "$$templates" -llama-server "$$llama" -vllm-env "$$vllm" -sglang-env "$$sglang"
+
 .PHONY: test-identity
 test-identity: ## equal and fine-tuned weights on two hosts, with real llama.cpp, Ollama and vLLM; RUN=vllm/equal, WEIGHTS
 	@llama='$(LLAMA_SERVER)' && llama=$${llama:-$$(scripts/model-server.sh llama-server)} && \

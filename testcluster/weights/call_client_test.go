@@ -25,6 +25,10 @@ type callClient struct {
 	problems []string
 	// firstArguments counts the events up to the first one with arguments.
 	firstArguments int
+	// firstName counts those up to the first name, and lastArguments those up to the last arguments.
+	firstName, lastArguments int
+	// added is set while the latest event has added arguments.
+	added bool
 
 	// parts counts the blocks or items that have started, and open those that have not ended.
 	parts, open int
@@ -40,6 +44,13 @@ func readCalls(events []string) *callClient {
 		c.chat(e)
 		c.messages(e)
 		c.responses(e)
+		if c.firstName == 0 && len(c.calls) > 0 {
+			c.firstName = i + 1
+		}
+		if c.added {
+			c.lastArguments = i + 1
+			c.added = false
+		}
 		if c.firstArguments == 0 && len(c.calls) > 0 && c.calls[0].arguments != "" {
 			c.firstArguments = i + 1
 		}
@@ -72,6 +83,7 @@ func (c *callClient) add(key, arguments string) {
 	c.require(call != nil && !call.ended, "arguments outside call %s", key)
 	if call != nil {
 		call.arguments += arguments
+		c.added = c.added || arguments != ""
 	}
 }
 

@@ -87,16 +87,18 @@ func (c callSetup) turns(arguments []string) []string {
 	}
 
 	xml := prefill.CallSyntax{
-		Open:       "<tool_call>\n<function=",
-		AfterName:  ">\n<parameter=",
-		AfterKey:   ">\n",
-		AfterValue: "\n</parameter>\n<parameter=",
-		Close:      "\n</parameter>\n</function>\n</tool_call>",
+		AfterName:     ">\n<parameter=",
+		AfterKey:      ">\n",
+		AfterOtherKey: ">\n",
+		StringEnd:     "\n</parameter>",
+		OtherEnd:      "\n</parameter>",
+		BeforeKey:     "\n<parameter=",
+		Close:         "\n</function>\n</tool_call>",
 	}
 	for i, call := range calls {
 		calls[i] = "<tool_call>\n" + call + "\n</tool_call>"
 		if c.syntax == "xml" {
-			calls[i] = xml.Write(prefill.Call{Name: "write", Arguments: arguments[i]})
+			calls[i] = "<tool_call>\n<function=" + xml.Write(prefill.Call{Name: "write", Arguments: arguments[i]})
 		}
 	}
 	example := strings.Join(calls, "\n")
@@ -141,12 +143,19 @@ type callScene struct {
 
 func newCallScene(t *testing.T, r *relay, path string, turns []string) *callScene {
 	t.Helper()
-	s := &callScene{relay: r, path: path, body: callRequest(path, turns, 700)}
+	return newSceneOf(t, r, path, callRequest(path, turns, 700))
+}
+
+// newSceneOf is newCallScene for any request.
+func newSceneOf(t *testing.T, r *relay, path, body string) *callScene {
+	t.Helper()
+	s := &callScene{relay: r, path: path, body: body}
 	s.original = r.server(path, s.body)
 	s.answer = read(s.original)
 	s.want = readCalls(s.events)
 	if s.failure != "" || len(s.want.calls) == 0 || len(s.want.problems) > 0 {
-		t.Fatalf("the undisturbed response has the problems %v: %+v", s.want.problems, s.original)
+		t.Fatalf("the undisturbed response has the problems %v, and ends with %s", s.want.problems,
+			s.original.Body[max(0, len(s.original.Body)-1000):])
 	}
 	return s
 }
@@ -226,8 +235,8 @@ func (s *callScene) judge(got resumed) (result, detail string) {
 	return identical, ""
 }
 
-// cutEverywhere cuts the stream after each event, or after a sample, and counts the results.
-func (s *callScene) cutEverywhere(t *testing.T, results map[string]int) {
+// cutEverywhere cuts the stream after each event from one on, or after a sample, and counts the results.
+func (s *callScene) cutEverywhere(t *testing.T, from int, results map[string]int) {
 	t.Helper()
 	step := 1 + len(s.events)/sampledCuts
 	if *all {
@@ -238,10 +247,10 @@ func (s *callScene) cutEverywhere(t *testing.T, results map[string]int) {
 	// Each cut waits for the gate's pause after a failure. A real server takes one request at a time,
 	// and a long queue would make the gate's own requests time out.
 	places := make(chan struct{}, sampledCuts)
-	if *weightsDir != "" {
+	if *weightsDir+*templatesDir != "" {
 		places = make(chan struct{}, 2)
 	}
-	for n := s.want.firstArguments - 1; n < len(s.events); n += step {
+	for n := from; n < len(s.events); n += step {
 		places <- struct{}{}
 		cuts.Go(func() {
 			defer func() { <-places }()
@@ -306,11 +315,13 @@ func TestCalls(t *testing.T) {
 			for _, path := range []string{"/v1/chat/completions", "/v1/messages", "/v1/responses"} {
 				t.Run(filepath.Base(path), func(t *testing.T) {
 					short := newCallScene(t, r, path, setup.turns(shortCall))
-					short.awaitProbe(t)
+					if !short.streams() {
+						t.Fatal("the call is buffered")
+					}
 					short.checkLive(t)
 					parallel := newCallScene(t, r, path, setup.turns(parallelCalls))
 					t.Logf("%d events with the calls\n%s", len(parallel.events), parallel.want.summary())
-					parallel.cutEverywhere(t, results)
+					parallel.cutEverywhere(t, parallel.want.firstArguments-1, results)
 				})
 			}
 			t.Run("tokens", func(t *testing.T) {
@@ -332,14 +343,14 @@ func TestCalls(t *testing.T) {
 	}
 }
 
-// awaitProbe repeats a request until the gate has verified the server, and so streams the call.
-func (s *callScene) awaitProbe(t *testing.T) {
-	t.Helper()
+// streams repeats a request until the gate has verified the server, and reports whether the client then
+// gets a call before its end.
+func (s *callScene) streams() bool {
 	const tries = 50
 	for range tries {
-		if s.cutAfter(s.events[:len(s.events)-3]).live > 0 {
-			return
+		if s.cutAfter(s.events[:s.want.lastArguments]).live >= s.want.firstName {
+			return true
 		}
 	}
-	t.Fatal("the call is buffered")
+	return false
 }

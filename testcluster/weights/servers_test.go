@@ -185,18 +185,9 @@ func startVLLM(t *testing.T) post {
 // launchVLLM takes the model's directory, further flags and an environment variable.
 func launchVLLM(t *testing.T, port, dir, flags, variable string) post {
 	t.Helper()
-	flags += " --served-model-name " + model + " --enforce-eager --enable-auto-tool-choice --host 127.0.0.1 --port " + port
-	args := []string{"-c", "from scripted_vllm.launch import main; main()", "serve", dir}
-	return run(t, port, "/health", proc.Spec{
-		Path: filepath.Join(*vllmEnv, "bin/python"),
-		Args: append(args, strings.Fields(flags)...),
-		Env: pythonEnv(
-			variable,
-			"VLLM_NO_USAGE_STATS=1",
-			"VLLM_HOST_IP=127.0.0.1",
-			"VLLM_WORKER_MULTIPROC_METHOD=fork",
-		),
-	})
+	spec := pythonServer(vllm, variable)
+	spec.Args = append(spec.Args, serveArguments(vllm, port, dir, flags)...)
+	return run(t, port, "/health", spec)
 }
 
 func startSGLang(t *testing.T) post {
@@ -208,15 +199,32 @@ func startSGLang(t *testing.T) post {
 // launchSGLang has the parameters of launchVLLM.
 func launchSGLang(t *testing.T, port, dir, flags, variable string) post {
 	t.Helper()
-	flags += " --served-model-name " + model +
-		" --device cpu --dtype float32 --attention-backend torch_native --sampling-backend pytorch" +
-		" --disable-overlap-schedule --max-total-tokens 16384 --sleep-on-idle --host 127.0.0.1 --port " + port
-	args := []string{"-c", "from scripted_sglang.launch import main; main()", "serve", "--model-path", dir}
-	return run(t, port, "/ready", proc.Spec{
-		Path: filepath.Join(*sglangEnv, "bin/python"),
-		Args: append(args, strings.Fields(flags)...),
-		Env:  pythonEnv(variable, "SGLANG_USE_CPU_ENGINE=1", "TORCHDYNAMO_DISABLE=1"),
-	})
+	spec := pythonServer(sglang, variable)
+	spec.Args = append(spec.Args, serveArguments(sglang, port, dir, flags)...)
+	return run(t, port, "/ready", spec)
+}
+
+// pythonServer returns the command of vLLM or SGLang, with one more environment variable.
+func pythonServer(name, variable string) proc.Spec {
+	args := []string{"-c", "from scripted_" + name + ".launch import main; main()"}
+	if name == vllm {
+		env := pythonEnv(variable, "VLLM_NO_USAGE_STATS=1", "VLLM_HOST_IP=127.0.0.1",
+			"VLLM_WORKER_MULTIPROC_METHOD=fork")
+		return proc.Spec{Path: filepath.Join(*vllmEnv, "bin/python"), Args: args, Env: env}
+	}
+	env := pythonEnv(variable, "SGLANG_USE_CPU_ENGINE=1", "TORCHDYNAMO_DISABLE=1")
+	return proc.Spec{Path: filepath.Join(*sglangEnv, "bin/python"), Args: args, Env: env}
+}
+
+// serveArguments returns the arguments with which that command serves a model.
+func serveArguments(name, port, dir, flags string) []string {
+	flags += " --served-model-name " + model + " --host 127.0.0.1 --port " + port
+	if name == vllm {
+		return append([]string{"serve", dir}, strings.Fields(flags+" --enforce-eager --enable-auto-tool-choice")...)
+	}
+	flags += " --device cpu --dtype float32 --attention-backend torch_native --sampling-backend pytorch" +
+		" --disable-overlap-schedule --max-total-tokens 16384 --sleep-on-idle"
+	return append([]string{"serve", "--model-path", dir}, strings.Fields(flags)...)
 }
 
 // server is a real model server, or its recording.
@@ -273,24 +281,26 @@ func remembered(t *testing.T, name string, start func() server) server {
 		})
 	}
 	var mu sync.Mutex
-	remembering := func(prefix string, ask post) post {
-		return func(path, body string) response {
-			key := prefix + path + " " + body
-			mu.Lock()
-			res, known := responses[key]
-			mu.Unlock()
-			if known {
-				return res
-			}
+	return server{name, remembering(&mu, responses, "", own), remembering(&mu, responses, "reference", reference)}
+}
 
-			res = ask(path, body)
-			mu.Lock()
-			defer mu.Unlock()
-			if _, known := responses[key]; !known { // an equal request may have been faster
-				responses[key] = res
-			}
-			return responses[key]
+// remembering keeps the responses of ask under keys with a prefix. mu guards them.
+func remembering(mu *sync.Mutex, responses map[string]response, prefix string, ask post) post {
+	return func(path, body string) response {
+		key := prefix + path + " " + body
+		mu.Lock()
+		res, known := responses[key]
+		mu.Unlock()
+		if known {
+			return res
 		}
+
+		res = ask(path, body)
+		mu.Lock()
+		defer mu.Unlock()
+		if _, known := responses[key]; !known { // an equal request may have been faster
+			responses[key] = res
+		}
+		return responses[key]
 	}
-	return server{name, remembering("", own), remembering("reference", reference)}
 }

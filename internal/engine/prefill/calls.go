@@ -3,185 +3,301 @@
 package prefill
 
 import (
+	"cmp"
 	"encoding/json"
 	"net/http"
+	"regexp"
+	"slices"
 	"strconv"
 	"strings"
-
-	"github.com/tidwall/gjson"
 )
 
-// CallSyntax is what a chat template puts around the name and the arguments of a tool call. The zero
-// value means that the server cannot continue a call.
-//
-// A template has the arguments either as one JSON object, or tagged: each key and each value by
-// itself, with strings unescaped.
-type CallSyntax struct {
-	// AfterText is the white space between text and the first call.
-	AfterText string
-	// AfterCall is the white space between two calls.
-	AfterCall string
-	// Open precedes the name.
-	Open string
-	// AfterName precedes the JSON object, or the first key.
-	AfterName string
-	// Close follows the JSON object, or the last value.
-	Close string
-
-	// AfterKey precedes a tagged value. It and the fields below are empty for JSON.
-	AfterKey string
-	// AfterValue precedes each further key.
-	AfterValue string
-	// NoArguments follows the name of a call without arguments, and closes it.
-	NoArguments string
-}
-
-// Call is a tool call. Its arguments are a JSON object, or the start of one.
-type Call struct {
-	Name      string
-	Arguments string
-}
-
-// Known reports whether the server can continue a call.
-func (c CallSyntax) Known() bool { return c.Open != "" }
-
-// Tagged reports whether the arguments are tagged.
-func (c CallSyntax) Tagged() bool { return c.AfterKey != "" }
-
-// String describes the result for operators.
-func (c CallSyntax) String() string {
-	if c.Known() {
-		return "tool calls can be continued, so resume: always streams them"
-	}
-	return "tool calls cannot be continued, so resume: always buffers them"
-}
-
-// Write returns a whole call as the model writes it.
-func (c CallSyntax) Write(call Call) string {
-	if !c.Tagged() {
-		return c.Open + call.Name + c.AfterName + call.Arguments + c.Close
-	}
-	var members []string
-	for key, value := range gjson.Parse(call.Arguments).ForEach {
-		text := value.Raw
-		if value.Type == gjson.String {
-			text = value.Str
-		}
-		members = append(members, key.Str+c.AfterKey+text)
-	}
-	if members == nil {
-		return c.Open + call.Name + c.NoArguments
-	}
-	return c.Open + call.Name + c.AfterName + strings.Join(members, c.AfterValue) + c.Close
-}
-
-// ValueEnd returns the tag that ends a tagged value, with the white space before it.
-func (c CallSyntax) ValueEnd() string { return c.Close[:strings.IndexByte(c.Close, '>')+1] }
-
-// NameEnd returns the tags that follow the name of a tagged call, whether or not it has arguments.
-func (c CallSyntax) NameEnd() string {
-	end := ""
-	for i := range len(c.AfterName) {
-		if start := c.AfterName[:i+1]; c.AfterName[i] == '>' && strings.HasPrefix(c.NoArguments, start) {
-			end = start
-		}
-	}
-	return end
-}
-
-// sampleCalls are the calls of one message. The first two show the syntax, and the others test it.
-// The keys are in order, because some templates sort them.
+// sampleCalls are the calls of one message. The keys are in order, because some templates sort them.
+// Mistral's templates require IDs of nine characters.
 var sampleCalls = []Call{
-	{"first_tool", `{"first_key": "first_value", "second_key": "second_value"}`},
-	{"second_tool", `{}`},
-	{"third_tool", `{"list": [1, 2], "number": 3, "text": "a \"b\"\n\\ c"}`},
-	{"first_tool", `{"first_key": "first_value"}`},
+	{"call00000", "first_tool", `{"first_key": "first_value", "second_key": "second_value"}`},
+	{"call00001", "second_tool", `{}`},
+	{"call00002", "third_tool", `{"amount": 345, "list": [1, {"inner": "d"}], "text": "a \"b\"\n\\ c"}`},
+	{"call00003", "first_tool", `{"first_key": "first_value"}`},
 }
 
 // ProbeCalls finds out whether a server can continue half a tool call. probed is the result of Probe
 // with the same fields. An error means that the result is not known yet.
 func ProbeCalls(post Post, fields string, probed Support) (CallSyntax, error) {
-	server := probed.Server
-	if !probed.Text || (server != LlamaCpp && server != VLLM && server != SGLang) {
+	if probed.Server != LlamaCpp && probed.Server != VLLM && probed.Server != SGLang {
 		return CallSyntax{}, nil
 	}
-	p := newProber(post, fields)
-	request := withoutFlags(p.fields)
-	request["messages"] = conversationWithCalls()
+	p := &callProber{prober: newProber(post, fields), server: probed.Server}
 
-	if server != LlamaCpp {
-		rendered := p.renderTokens(request)
-		return findSyntax(rendered.Get("text").Str + rendered.Get("prompt").Str), p.err
+	syntax := p.findSyntax(sampleCalls)
+	rendersSeveral := strings.Contains(p.sample, "amount") // a key of the third call
+	if !rendersSeveral {
+		syntax = p.findSyntax(sampleCalls[:1]) // the template allows only one call
 	}
-	syntax := findSyntax(p.call("/apply-template", request).Get("prompt").Str)
-	if !syntax.Known() || !p.parsesContinuation() {
+	if !syntax.Known() {
+		return CallSyntax{}, p.err
+	}
+
+	syntax.Raw = p.server != LlamaCpp || !probed.Text || !syntax.isPlain()
+	if syntax.Raw {
+		syntax.leads = p.findLeads(syntax)
+	}
+	if p.server == LlamaCpp && syntax.Raw {
+		syntax.TagTokens = p.tagTokens(syntax)
+	}
+
+	check := p.tokenizesTags
+	if p.server == LlamaCpp {
+		check = p.parsesContinuation
+	}
+	if !check() || (p.server == LlamaCpp && syntax.Raw && syntax.TagTokens == "") {
 		return CallSyntax{}, p.err
 	}
 	return syntax, p.err
 }
 
+// isPlain reports whether each call stands by itself between two tags, with nothing but its name and its
+// arguments. Only those does llama.cpp's parser continue.
+func (c CallSyntax) isPlain() bool {
+	hasExtras := c.NamedByID || strings.ContainsAny(c.AfterName, Marks) || c.AfterKey != c.AfterOtherKey
+	return Squeeze(c.First) == Squeeze(c.Next) && c.Close != "" && !hasExtras
+}
+
+// callProber has a server render messages with tool calls.
+type callProber struct {
+	*prober
+	server Server
+	// sample is the latest prompt from which a syntax was read.
+	sample string
+	// sampleTokens is its length on vLLM and SGLang.
+	sampleTokens int
+}
+
+// renderCalls returns the prompt for a user's message and the messages that follow it, or "".
+func (p *callProber) renderCalls(messages ...object) string {
+	request := withoutFlags(p.fields)
+	request["messages"] = append([]object{{"role": "user", "content": "Hello"}}, messages...)
+	if len(messages) == 1 {
+		request["add_generation_prompt"] = false
+	}
+	if p.server == LlamaCpp {
+		return p.call("/apply-template", request).Get("prompt").Str
+	}
+	rendered := p.renderTokens(request)
+	return rendered.Get("text").Str + rendered.Get("prompt").Str
+}
+
+// withCalls returns an assistant message with calls, followed by their results.
+func withCalls(assistant object, calls []Call) []object {
+	var made []object
+	messages := []object{assistant}
+	for _, call := range calls {
+		function := object{"name": call.Name, "arguments": call.Arguments}
+		made = append(made, object{"id": call.ID, "type": "function", "function": function})
+		messages = append(messages, object{"role": "tool", "tool_call_id": call.ID, "content": "Sample result"})
+	}
+	assistant["tool_calls"] = made
+	return messages
+}
+
 // parsesContinuation reports whether llama.cpp is recent enough to parse its output together with the
 // message that it continues. Older versions ignore continue_final_message, so they accept a request
 // with contradictory flags.
-func (p *prober) parsesContinuation() bool {
+func (p *callProber) parsesContinuation() bool {
 	p.fields["add_generation_prompt"] = true
 	p.fields["continue_final_message"] = true
 	p.render(LlamaCpp, sample{}, message("", sampleText))
 	return p.status == http.StatusBadRequest
 }
 
-// conversationWithCalls returns a conversation with sampleCalls and their results.
-func conversationWithCalls() []object {
-	var calls, results []object
-	for i, call := range sampleCalls {
-		id := "call0000" + strconv.Itoa(i) // Mistral's templates require nine characters
-		function := object{"name": call.Name, "arguments": call.Arguments}
-		calls = append(calls, object{"id": id, "type": "function", "function": function})
-		results = append(results, object{"role": "tool", "tool_call_id": id, "content": "Sample result"})
-	}
-	assistant := message("", sampleText)
-	assistant["tool_calls"] = calls
-	return append([]object{{"role": "user", "content": "Hello"}, assistant}, results...)
+// tokenizesTags reports whether the server turns the template's tags into their own tokens when it gets
+// them as text. Mistral's own tokenizer spells them out, which takes many more tokens.
+func (p *callProber) tokenizesTags() bool {
+	const tolerance = 4 // a tokenizer may not restore all white space
+	request := object{"model": p.fields["model"], "prompt": p.sample, "add_special_tokens": false}
+	count := int(p.call("/tokenize", request).Get("tokens.#").Int())
+	return count > 0 && count <= p.sampleTokens+tolerance
 }
 
-// findSyntax reads the syntax from a prompt with sampleCalls. It returns the zero value unless that
-// syntax reproduces all of them. That rules out templates that number their calls, or enclose them
-// in a list.
-func findSyntax(prompt string) CallSyntax {
-	_, rendered, _ := strings.Cut(prompt, sampleText)
-	rest := rendered
-	before := func(marker string) (text string) {
-		text, rest, _ = strings.Cut(rest, marker)
-		return text
+// tagTokens has llama.cpp divide a syntax into tokens, and returns a JSON list of their texts, or "".
+func (p *callProber) tagTokens(c CallSyntax) string {
+	request := object{"model": p.fields["model"], "content": c.First + c.Write(sampleCalls...), "with_pieces": true}
+	pieces := []string{}
+	for _, piece := range p.call("/tokenize", request).Get("tokens.#.piece").Array() {
+		if len(piece.Str) > 1 && !slices.Contains(pieces, piece.Str) {
+			pieces = append(pieces, piece.Str)
+		}
 	}
+	if p.status != http.StatusOK {
+		return ""
+	}
+	list, _ := json.Marshal(pieces) // strings always encode
+	return string(list)
+}
 
-	// Read up to the end of the first call's arguments.
+// findSyntax reads the syntax from a message with some of sampleCalls. It returns the zero value unless
+// that syntax reproduces all of them.
+func (p *callProber) findSyntax(calls []Call) CallSyntax {
+	p.sample = p.renderCalls(withCalls(message("", sampleText), calls)...)
+	p.sampleTokens = p.tokens
+
 	var c CallSyntax
-	start := before("first_tool")
-	c.Open = strings.TrimLeft(start, Space)
-	c.AfterText = strings.TrimSuffix(start, c.Open)
-	if afterName, arguments, isJSON := cutObject(rest); isJSON {
-		c.AfterName = afterName
-		rest = rest[len(afterName)+len(arguments):]
-	} else {
-		c.AfterName = before("first_key")
-		c.AfterKey = before("first_value")
-		c.AfterValue = before("second_key")
-		before("second_value")
+	c.NamedByID = !strings.Contains(p.sample, calls[0].Name)
+	before, _, found := strings.Cut(p.sample, c.Head(0, calls[0], ""))
+	if !found {
+		return CallSyntax{}
+	}
+	rendered := p.sample[len(before):]
+	c.readCalls(rendered, calls)
+	if !c.reproduces(rendered, calls) {
+		return CallSyntax{}
 	}
 
-	// What follows it, up to the opening of the next call, closes it.
-	closing := strings.TrimSuffix(before("second_tool"), c.Open)
-	c.Close = strings.TrimRight(closing, Space)
-	c.AfterCall = strings.TrimPrefix(closing, c.Close)
-	if c.Tagged() {
-		c.NoArguments = strings.TrimSuffix(before("third_tool"), c.AfterCall+c.Open)
+	// The first call follows the text. If the template drops or moves that, it follows the prompt.
+	if _, c.First, found = strings.Cut(before, sampleText); !found {
+		prompt := p.renderCalls()
+		c.First, found = afterPrompt(before, prompt)
+		if header, isFurther := strings.CutSuffix(before, c.Next); !found && isFurther && Keeps(prompt, header) {
+			c.First = c.Next // the prompt ends with empty reasoning, which a past message lacks
+		}
 	}
-
-	if !c.reproduces(rendered) {
+	if strings.TrimSpace(c.First) == "" || len(c.First) > 2*maxTag {
 		return CallSyntax{}
 	}
 	return c
+}
+
+// afterPrompt returns what a rendering adds to a prompt, or false if it does not begin with that.
+func afterPrompt(rendered, prompt string) (string, bool) {
+	if prompt == "" || !Keeps(rendered, prompt) {
+		return "", false
+	}
+	if added, found := strings.CutPrefix(rendered, prompt); found {
+		return added, true
+	}
+	return rendered[len(strings.TrimRight(prompt, Space)):], true
+}
+
+// findLeads has the server render a call after each kind of output.
+func (p *callProber) findLeads(c CallSyntax) (leads [leadKinds]string) {
+	prompt := p.renderCalls()
+	call := sampleCalls[:1]
+	var rendered [leadKinds]bool
+	for kind := range leads {
+		// SGLang takes a final message without this field for the user's.
+		assistant := object{"role": "assistant", "content": "", "reasoning_content": ""}
+		if kind&withReasoning != 0 {
+			assistant = message(sampleReasoning, "")
+		}
+		if kind&withText != 0 {
+			assistant["content"] = sampleText
+		}
+		messages := withCalls(assistant, call)
+		// A final message is most like what a model writes, but llama.cpp would continue it.
+		if p.server != LlamaCpp {
+			messages = messages[:1]
+		}
+		before, _, found := strings.Cut(p.renderCalls(messages...), c.Head(0, call[0], ""))
+		rendered[kind] = found
+		if found && strings.Contains(before, sampleReasoning) == (kind&withReasoning != 0) {
+			leads[kind], _ = afterPrompt(before, prompt)
+		}
+	}
+
+	// A model may write text before its calls although the template does not render it there.
+	opening := strings.TrimLeft(c.First, Space)
+	for _, kind := range []int{withText, withReasoning + withText} {
+		if !strings.Contains(leads[kind], sampleText) {
+			before, found := strings.CutSuffix(leads[kind], opening)
+			leads[kind] = ""
+			if found {
+				leads[kind] = before + sampleText + c.First
+			}
+		}
+	}
+
+	// A past message without reasoning may lack the tags with which the prompt ends. If the prompt opens
+	// the reasoning, the model has closed that at once. Otherwise the prompt has closed it too.
+	for kind, direct := range []string{opening, sampleText + c.First} {
+		closed, opens := strings.CutPrefix(leads[kind+withReasoning], sampleReasoning)
+		if opens {
+			leads[kind] = cmp.Or(leads[kind], closed)
+		} else if rendered[kind] {
+			leads[kind] = cmp.Or(leads[kind], direct)
+		}
+	}
+	return leads
+}
+
+// cursor reads a rendering from one known word to the next.
+type cursor struct{ rest string }
+
+// upTo returns the text before a word, and moves past that word.
+func (c *cursor) upTo(word string) (text string) {
+	text, c.rest, _ = strings.Cut(c.rest, word)
+	return text
+}
+
+// readCalls reads all but First from a rendering that begins with the first call's name.
+func (c *CallSyntax) readCalls(rendered string, calls []Call) {
+	at := &cursor{rendered}
+	name := func(i int) string { return c.Head(i, calls[i], "") }
+
+	// Read the first call, up to the end of its last value.
+	at.upTo(name(0))
+	afterName, arguments, isJSON := cutObject(at.rest)
+	if isJSON {
+		c.AfterName = afterName
+		at.upTo(arguments)
+	} else {
+		c.AfterName = at.upTo("first_key")
+		c.AfterKey = at.upTo("first_value")
+		betweenMembers := at.upTo("second_key")
+		at.upTo("second_value")
+		c.StringEnd = commonTags(betweenMembers, at.rest)
+		c.BeforeKey = strings.TrimPrefix(betweenMembers, c.StringEnd)
+		at.upTo(c.StringEnd)
+	}
+	c.AfterName = strings.ReplaceAll(c.AfterName, calls[0].ID, idMark)
+	if len(calls) == 1 {
+		c.Close = at.rest[:len(at.rest)-len(strings.TrimLeft(at.rest, "}"))]
+		return
+	}
+
+	// What follows both the first and the last call closes a call.
+	betweenCalls := at.upTo(name(1))
+	withoutArguments := at.upTo(name(2))
+	third := &cursor{at.upTo(name(3))}
+	lastAfterName, arguments, _ := cutObject(at.rest)
+	if isJSON {
+		at.upTo(arguments)
+	} else {
+		lastAfterName = at.upTo("first_key")
+		at.upTo("first_value" + c.StringEnd)
+	}
+	c.Close = commonTags(betweenCalls, at.rest)
+	c.Next = strings.TrimPrefix(betweenCalls, c.Close)
+
+	if c.Tagged() {
+		c.NoArguments = strings.ReplaceAll(strings.TrimSuffix(withoutArguments, c.Next), calls[1].ID, idMark)
+		third.upTo("amount")
+		c.AfterOtherKey = strings.Replace(third.upTo("345"), "number", typeMark, 1)
+		c.OtherEnd = strings.TrimSuffix(third.upTo("list"), c.BeforeKey)
+		c.Bare = !strings.Contains(third.rest, `"inner"`)
+	}
+	if strings.ReplaceAll(lastAfterName, calls[3].ID, idMark) != c.AfterName {
+		c.markNumber()
+	}
+}
+
+var digits = regexp.MustCompile(`[0-9]+`)
+
+// markNumber takes the first digits after the name for the call's number.
+func (c *CallSyntax) markNumber() {
+	first := digits.FindString(c.AfterName)
+	c.FirstNumber, _ = strconv.Atoi(first) // without digits, the syntax does not reproduce the sample
+	c.AfterName = strings.Replace(c.AfterName, first, numberMark, 1)
+	c.NoArguments = strings.Replace(c.NoArguments, strconv.Itoa(c.FirstNumber+1), numberMark, 1)
 }
 
 // cutObject finds the arguments of the first sample call, if a text has them as JSON.
@@ -196,24 +312,20 @@ func cutObject(text string) (before, arguments string, found bool) {
 	return text[:start], string(value), err == nil
 }
 
-// reproduces reports whether the syntax gives the rendering of sampleCalls, apart from the white
-// space in JSON, and whether the end of a tagged value can be told from its text.
-func (c CallSyntax) reproduces(rendered string) bool {
-	if c.Open == "" || c.Close == "" || len(c.Open)+len(c.Close) > 2*maxTag {
+// reproduces reports whether the syntax gives the rendering of calls, apart from white space, and whether
+// a reader can tell its tags from the values.
+func (c CallSyntax) reproduces(rendered string, calls []Call) bool {
+	isSingle := len(calls) == 1
+	if len(c.AfterName)+len(c.Close)+len(c.Next) > 4*maxTag || (strings.TrimSpace(c.Next) == "") != isSingle {
 		return false
 	}
 	if c.Tagged() {
-		endsWithTag := strings.HasPrefix(strings.TrimLeft(c.ValueEnd(), Space), "<")
-		if !endsWithTag || !strings.HasPrefix(c.AfterValue, c.ValueEnd()) {
+		endsWithTag := strings.HasPrefix(strings.TrimLeft(c.StringEnd, Space), "<")
+		otherEnds := c.OtherEnd == c.StringEnd || (c.Bare && c.OtherEnd == "")
+		if isSingle || !endsWithTag || !otherEnds || c.Close == "" || strings.TrimSpace(c.BeforeKey) == "" {
 			return false
 		}
 	}
-	var written strings.Builder
-	for _, call := range sampleCalls {
-		written.WriteString(c.Write(call))
-	}
-	return strings.HasPrefix(Squeeze(rendered), Squeeze(written.String()))
-}
 
-// Squeeze returns a text without its white space.
-func Squeeze(text string) string { return strings.Join(strings.Fields(text), "") }
+	return strings.HasPrefix(Squeeze(rendered), Squeeze(c.Write(calls...)))
+}

@@ -54,9 +54,8 @@ func TestProbeCalls(t *testing.T) {
 		want     CallSyntax
 	}{
 		"JSON": {template: jsonCall, want: CallSyntax{
-			AfterText: "\n",
-			AfterCall: "\n",
-			Open:      `<call>{"name": "`,
+			First:     "\n<call>{\"name\": \"",
+			Next:      "\n<call>{\"name\": \"",
 			AfterName: `", "arguments": `,
 			Close:     "}</call>",
 		}},
@@ -65,25 +64,20 @@ func TestProbeCalls(t *testing.T) {
 				return "<key=" + key + ">" + value.String() + "</key>\n"
 			}),
 			want: CallSyntax{
-				Open:        "<call=",
-				AfterName:   ">\n<key=",
-				AfterKey:    ">",
-				AfterValue:  "</key>\n<key=",
-				Close:       "</key>\n</call>",
-				NoArguments: ">\n</call>",
+				First:         "<call=",
+				Next:          "<call=",
+				AfterName:     ">\n<key=",
+				AfterKey:      ">",
+				AfterOtherKey: ">",
+				StringEnd:     "</key>",
+				OtherEnd:      "</key>",
+				BeforeKey:     "\n<key=",
+				Close:         "\n</call>",
+				NoArguments:   ">\n</call>",
 			},
 		},
 		"an old llama.cpp": {template: jsonCall, old: true},
 		"no calls":         {template: func(int, string, string) string { return "" }},
-		"numbered calls": {template: func(number int, name, arguments string) string {
-			return fmt.Sprintf("<call>%s:%d%s</call>", name, number, arguments)
-		}},
-		"a list of calls": {template: func(number int, name, arguments string) string {
-			return map[bool]string{true: "<calls>"}[number == 0] + jsonCall(number, name, arguments)
-		}},
-		"typed values": {template: taggedCall(func(key string, value gjson.Result) string {
-			return fmt.Sprintf("<key=%s type=%s>%s</key>", key, value.Type, value)
-		})},
 		"values without a closing tag": {template: taggedCall(func(key string, value gjson.Result) string {
 			return key + "=" + value.String() + ";"
 		})},
@@ -91,6 +85,28 @@ func TestProbeCalls(t *testing.T) {
 		got, err := ProbeCalls(llamaWith(test.template, test.old), "{}", Support{Server: LlamaCpp, Text: true})
 		if err != nil || got != test.want {
 			t.Errorf("%s: got %#v, %v", name, got, err)
+		}
+	}
+}
+
+// llama.cpp's parser does not continue these, so it has to return raw text.
+func TestProbeCalls_Raw(t *testing.T) {
+	for name, template := range map[string]callTemplate{
+		"numbered calls": func(number int, name, arguments string) string {
+			return fmt.Sprintf("<call>%s:%d%s</call>", name, number, arguments)
+		},
+		"a list of calls": func(number int, name, arguments string) string {
+			return map[bool]string{true: "<calls>"}[number == 0] + jsonCall(number, name, arguments)
+		},
+		"typed values": taggedCall(func(key string, value gjson.Result) string {
+			return fmt.Sprintf("<key=%s type=%s>%s</key>", key, TypeOf(value), value)
+		}),
+	} {
+		for _, old := range []bool{false, true} {
+			got, err := ProbeCalls(llamaWith(template, old), "{}", Support{Server: LlamaCpp, Text: true})
+			if err != nil || got.Known() == old || got.Raw == old || got.HasLead(true, true) {
+				t.Errorf("%s, old %v: got %#v, %v", name, old, got, err)
+			}
 		}
 	}
 }

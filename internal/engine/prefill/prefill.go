@@ -141,6 +141,8 @@ type prober struct {
 	fields object
 	// status is that of the latest response.
 	status int
+	// tokens is the length of the latest prompt that renderTokens has rendered.
+	tokens int
 	err    error
 }
 

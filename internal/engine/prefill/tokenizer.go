@@ -13,6 +13,7 @@ import (
 // renderTokens has vLLM or SGLang tokenize a chat request, and returns its response from /detokenize.
 func (p *prober) renderTokens(request object) gjson.Result {
 	tokens := p.call("/tokenize", request).Get("tokens")
+	p.tokens = int(tokens.Get("#").Int())
 	if !tokens.Get("0").Exists() {
 		return gjson.Result{}
 	}

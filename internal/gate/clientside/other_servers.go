@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/hastate/hastate/internal/gate/clientside/capability"
+	"github.com/hastate/hastate/internal/gate/dialect"
 	"github.com/hastate/hastate/internal/gate/protocol"
 	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/gate/upstream"
@@ -21,7 +22,7 @@ const maxOtherProbes = 3
 // mayStreamCall reports whether a streamed tool call would survive what a buffered one does. That needs
 // another server that can finish it, unless only the current one could repeat it either. The caller
 // holds mu.
-func (r *resumable) mayStreamCall(reasoning bool) bool {
+func (r *resumable) mayStreamCall(output dialect.CallOutput) bool {
 	call := r.call
 	cluster := r.gate.cfg.Cluster
 	others := slices.Concat(cluster.Members(call.Group), cluster.Standbys(call.Group))
@@ -43,10 +44,10 @@ func (r *resumable) mayStreamCall(reasoning bool) bool {
 		case probe == nil:
 			return false
 		case !probe.Finished():
-			return r.request.CallObstacle(probe.Previous, reasoning) == nil
+			return r.request.CallObstacle(probe.Previous, output) == nil
 		case probe.Failed():
 			// That server would not take a buffered call either.
-		case r.request.CallObstacle(probe.Support(), reasoning) == nil:
+		case r.request.CallObstacle(probe.Support(), output) == nil:
 			return true
 		default:
 			couldRepeat = true

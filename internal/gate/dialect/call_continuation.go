@@ -5,6 +5,8 @@ package dialect
 import (
 	"cmp"
 	"fmt"
+	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/tidwall/gjson"
@@ -12,12 +14,12 @@ import (
 	"github.com/hastate/hastate/internal/engine/prefill"
 )
 
-// A response that has ended in a tool call is continued in two steps, each with the calls so far as
-// text in the template's syntax:
+// A response that has ended in a tool call is continued from the calls so far, as text in the template's
+// syntax. Most parsers cannot start inside a call, so the server generates raw text, which a callReader
+// reads. With a plain syntax, llama.cpp parses its output as usual, in two steps:
 //
-//  1. The server finishes the arguments of the last call. llama.cpp parses them as usual. The parsers
-//     of vLLM and SGLang cannot start inside a call, so they generate raw text.
-//  2. The server gets that call whole, and ends the response or makes further calls.
+//  1. It finishes the arguments of the last call.
+//  2. It gets that call whole, and ends the response or makes further calls.
 //
 // See contributing/adr/0036-tool-calls-are-continued.md.
 
@@ -33,28 +35,45 @@ var (
 	callsWithContent = &Obstacle{CauseTool, "this server does not continue a tool call with images or custom tools"}
 )
 
-// CallObstacle returns why a server cannot continue a tool call of this request, or nil. reasoning
-// is set if the response has some.
-func (r *Request) CallObstacle(s prefill.Support, reasoning bool) *Obstacle {
+// CallOutput describes a response with tool calls.
+type CallOutput struct {
+	// Reasoning is set if the calls follow reasoning.
+	Reasoning bool
+	// Text is set if they follow text.
+	Text bool
+	// OpaqueID is set if the ID of a call lacks its function's name.
+	OpaqueID bool
+}
+
+// CallObstacle returns why a server cannot continue a tool call of this request, or nil.
+func (r *Request) CallObstacle(s prefill.Support, output CallOutput) *Obstacle {
 	switch {
-	case !s.Calls.Known() || r.toChat == nil:
+	case !s.Calls.Known() || r.toChat == nil || (s.Calls.NamedByID && output.OpaqueID):
 		return unverifiedCalls
 	case r.HasStops() || r.logprobs || r.JSON || r.oneChoice || r.final.exists:
 		return callsWithFields
-	case r.usesTags(s) && (r.content().media || r.content().specialTools):
+	case !s.Calls.Raw:
+		const hasText = true // the server gets the calls as text
+		return r.Obstacle(s, output.Reasoning, hasText)
+	case r.content().media || r.content().specialTools:
 		return callsWithContent
+	case !s.Calls.HasLead(output.Reasoning, output.Text):
+		return unverifiedCalls
 	}
-	const hasText = true // the server gets the calls as text
-	return r.Obstacle(s, reasoning, hasText)
+	return cmp.Or(r.Unsupported, r.ReplayOnly)
 }
 
 // ToolObstacle returns why no call of a tool can be continued, or nil.
 func (r *Request) ToolObstacle(name string) *Obstacle {
-	switch tool := r.tool(name); {
-	case !tool.Exists():
+	if !r.tool(name).Exists() {
 		return &Obstacle{CauseTool, fmt.Sprintf("the request has no function %.40q", name)}
-	case tool.Get("strict").Bool():
-		return &Obstacle{CauseTool, fmt.Sprintf("the function %.40q is strict, which needs a grammar", name)}
+	}
+	if !r.isStrict(name) {
+		return nil
+	}
+	if _, err := r.resolveSchema(name); err != nil {
+		detail := fmt.Sprintf("the schema of the strict function %.40q cannot be checked: %.100s", name, err)
+		return &Obstacle{CauseTool, detail}
 	}
 	return nil
 }
@@ -81,7 +100,7 @@ func (r *Request) schema(name string) gjson.Result {
 // CallConversion is Conversion for a request that must be converted to chat only to continue a tool
 // call.
 func (r *Request) CallConversion(s prefill.Support) string {
-	if s.Server != prefill.VLLM || r.Dialect != Responses || r.CallObstacle(s, false) != nil {
+	if !s.Calls.Raw || r.Dialect == Chat || r.CallObstacle(s, CallOutput{}) != nil {
 		return ""
 	}
 	return r.suffix + " " + r.content().kinds
@@ -96,24 +115,16 @@ func (r *Request) continueCalls(p Prefix, s prefill.Support, post prefill.Post) 
 		return c, unverifiedCalls // this server has another template than the last one
 	}
 
-	// Append the calls to the text.
-	p.Text = strings.TrimRight(p.Text, prefill.Space)
-	if p.Text != "" {
-		p.Text += s.Calls.AfterText
-	}
-	for _, call := range p.Calls[:len(p.Calls)-1] {
-		p.Text += s.Calls.Write(call) + s.Calls.AfterCall
-	}
-	p.Text += writeStart(s.Calls, last, &state)
-	p.Answering = true
-
+	calls := writeCalls(s.Calls, p.Calls, &state)
 	switch {
-	case !r.usesTags(s):
+	case !s.Calls.Raw:
+		p.Text = s.Calls.AfterText(p.Text) + calls
+		p.Answering = true
 		c, err = r.extendConversation(p, s, post)
-	case state.Whole():
-		c, err = r.extendWithTags(p, s, post)
+	case p.inline:
+		c, err = r.withoutParsers(s.Calls.AfterText(p.Text)+calls, s, post)
 	default:
-		c, err = r.withoutParsers(p, s, post)
+		c, err = r.withoutParsers(s.Calls.Lead(p.Reasoning, p.Text)+calls, s, post)
 	}
 
 	// The same request would give the same unusable output again.
@@ -123,22 +134,41 @@ func (r *Request) continueCalls(p Prefix, s prefill.Support, post prefill.Post) 
 	return c, err
 }
 
-// withoutParsers asks vLLM or SGLang for the raw text that follows the output.
-func (r *Request) withoutParsers(p Prefix, s prefill.Support, post prefill.Post) (c Continuation, err error) {
-	raw := p.Text
-	if !p.inline {
-		raw = rawOutput(p, s, false)
-	}
-	if s.Server == prefill.VLLM {
+// withoutParsers asks for the raw text that follows the output.
+func (r *Request) withoutParsers(raw string, s prefill.Support, post prefill.Post) (c Continuation, err error) {
+	var fields string
+	switch s.Server {
+	case prefill.VLLM:
 		c, err = r.fromTokens(raw, "", s, post)
-	} else {
+		fields = `"skip_special_tokens":false,"spaces_between_special_tokens":false`
+	case prefill.SGLang:
 		c, err = r.fromInputIDs(raw, s, post)
+		fields = `"skip_special_tokens":false`
+	default:
+		c, err = r.fromLlamaTokens(raw, s, post)
+		fields = `"preserved_tokens":` + s.Calls.TagTokens
 	}
-	c.raw = true
 	if len(c.Body) > 0 {
-		c.Body = []byte(set(string(c.Body), "skip_special_tokens", "false"))
+		replaced := []string{"skip_special_tokens", "spaces_between_special_tokens", "preserved_tokens"}
+		c.Body = []byte(push(without(string(c.Body), replaced), fields))
 	}
 	return c, err
+}
+
+// fromLlamaTokens is fromTokens for llama.cpp.
+func (r *Request) fromLlamaTokens(raw string, s prefill.Support, post prefill.Post) (Continuation, error) {
+	chat, prompt, err := r.sameAsChat(s, post)
+	if err != nil {
+		return Continuation{}, err
+	}
+	output, err := call(post, "/tokenize", encode(object{"model": gjson.Get(chat, "model").Value(), "content": raw}))
+	count := int(output.Get("tokens.#").Int())
+	tokens := push(prompt.Get("tokens").Raw, strings.Trim(output.Get("tokens").Raw, "[]"))
+	body := set(without(chat, slices.Concat(chatOnly, limits)), "prompt", tokens)
+	if r.limit > 0 {
+		body = set(body, "max_tokens", strconv.Itoa(r.limit-count))
+	}
+	return Continuation{Body: []byte(body), Via: Completions, Tokens: count}, err
 }
 
 // fromInputIDs is fromTokens for SGLang. It uses chat, because SGLang's completions need a limit that
@@ -154,28 +184,42 @@ func (r *Request) fromInputIDs(raw string, s prefill.Support, post prefill.Post)
 	return Continuation{Body: []byte(body), Via: Chat, Tokens: count}, err
 }
 
-// writeStart returns a call as the model has written it so far. state has read its arguments.
-func writeStart(syntax prefill.CallSyntax, call prefill.Call, state *Arguments) string {
-	// unclosed writes the call with other arguments, up to the end of their last value.
-	unclosed := func(arguments string) string {
-		whole := syntax.Write(prefill.Call{Name: call.Name, Arguments: arguments})
-		return strings.TrimSuffix(whole, syntax.Close)
+// writeCalls returns calls as the model has written them so far, from the first name on. state has read the
+// arguments of the last.
+func writeCalls(syntax prefill.CallSyntax, calls []prefill.Call, state *Arguments) string {
+	if state.Whole() {
+		return syntax.Write(calls...)
+	}
+	index := len(calls) - 1
+	last := calls[index]
+	written := ""
+	if index > 0 {
+		written = syntax.Write(calls[:index]...) + cmp.Or(syntax.Next, syntax.First)
 	}
 	switch {
-	case state.Whole():
-		return syntax.Write(call)
 	case !syntax.Tagged():
-		return strings.TrimRight(unclosed(call.Arguments), prefill.Space)
+		return strings.TrimRight(written+syntax.Head(index, last, syntax.AfterName)+last.Arguments, prefill.Space)
 	case !state.hasKey:
-		return syntax.Open + call.Name + syntax.NameEnd()
-	case state.Place() == afterString:
-		return unclosed(call.Arguments+"}") + syntax.ValueEnd()
+		return written + syntax.Head(index, last, syntax.NameEnd())
 	}
 
-	// The last value is open. An object or an array is written like a string with its JSON.
-	value := call.Arguments[state.valueStart:]
-	if strings.HasPrefix(value, `"`) {
-		return unclosed(call.Arguments + `"}`)
+	// Put a stand-in for the last value, which is open unless it is a string that has just ended.
+	value := last.Arguments[state.valueStart:]
+	end := ""
+	if state.Place() == afterString {
+		end = syntax.StringEnd
+	} else if strings.HasPrefix(value, `"`) {
+		value += `"`
 	}
-	return unclosed(call.Arguments[:state.valueStart] + encode(value) + "}")
+	var members []string
+	var lastKey, lastValue string
+	for key, each := range gjson.Parse(last.Arguments[:state.valueStart] + "null}").ForEach {
+		if lastValue != "" {
+			members = append(members, syntax.Member(lastKey, lastValue))
+		}
+		lastKey = key.Str
+		lastValue = each.Raw
+	}
+	members = append(members, syntax.OpenMember(lastKey, value)+end)
+	return written + syntax.Head(index, last, syntax.AfterName) + strings.Join(members, syntax.BeforeKey)
 }

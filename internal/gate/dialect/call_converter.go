@@ -5,8 +5,6 @@ package dialect
 import (
 	"cmp"
 	"errors"
-	"regexp"
-	"slices"
 	"strings"
 
 	"github.com/tidwall/gjson"
@@ -21,8 +19,6 @@ var (
 	ErrUnusableCall = errors.New("the next model server did not finish the interrupted tool call")
 )
 
-var tagPattern = regexp.MustCompile(`<[^<>]+>`)
-
 // CallConverter turns the stream that continues a response with tool calls into the events that
 // follow the client's.
 type CallConverter struct {
@@ -30,71 +26,95 @@ type CallConverter struct {
 	Via     *Dialect
 	request *Request
 	out     emitter
-
-	// interrupted is the client's last call.
-	interrupted prefill.Call
-	// finishes is set if the server has to finish that call. Otherwise it generates what follows.
-	finishes bool
-	// raw is set if the server's text is the rest of the call.
-	raw bool
-	// tagged reads that text, unless it is JSON.
-	tagged *taggedRest
-	// added is what the server has added to the interrupted call.
-	added strings.Builder
-	// passed is how many bytes of that have become events.
-	passed int
-	// closingTags are those with which the template ends a call.
-	closingTags []string
-
-	// arguments follows the latest call.
-	arguments Arguments
-	// repeatsCall is set if the server may announce the client's last call again, without arguments.
-	repeatsCall bool
-	// announced is the latest call, until the client's events begin it.
-	announced struct{ id, name string }
-	// afterText is set if text has followed it.
-	afterText bool
+	// calls has the calls that the server writes without its grammar.
+	calls *callOutput
+	// reader reads the server's raw text. It is nil if llama.cpp parses its own output.
+	reader *callReader
 	// reason is the finish_reason, once the server has ended its output.
 	reason string
 	// usage has the server's counts, in the format of chat.
 	usage string
+
+	// The fields below are for a converter without a reader.
+
+	// finishes is set if the server has to finish the interrupted call. Otherwise it generates what
+	// follows that.
+	finishes bool
+	// pending is what the server has added to that call, and calls does not have yet.
+	pending string
+	// closingTags are those with which the template ends a call.
+	closingTags []string
+	// arguments follows the latest call.
+	arguments Arguments
+	// announced is the latest call, until the client's events begin it. The server may announce the
+	// client's last call again, without arguments.
+	announced struct{ id, name string }
+	// afterText is set if text has followed that call.
+	afterText bool
 }
 
 // NewCallConverter returns the converter for the Continuation of output with tool calls. w must have
 // been switched.
 func (r *Request) NewCallConverter(c Continuation, p Prefix, s prefill.Support, w Writer) *CallConverter {
-	converter := &CallConverter{
-		Via:         cmp.Or(c.Via, r.Dialect),
-		request:     r,
-		out:         w.emitter(),
-		interrupted: p.Calls[len(p.Calls)-1],
-		raw:         c.raw,
-		closingTags: tagPattern.FindAllString(s.Calls.Close, -1),
-		repeatsCall: s.Server == prefill.LlamaCpp,
+	interrupted := p.Calls[len(p.Calls)-1]
+	converter := &CallConverter{Via: cmp.Or(c.Via, r.Dialect), request: r, out: w.emitter()}
+	converter.calls = newCallOutput(r, converter.out, interrupted)
+
+	// llama.cpp has a grammar for every call, so a mistake in a continuation is not one that it would have
+	// passed on.
+	hasGrammar := s.Server == prefill.LlamaCpp
+	converter.calls.checksKeys = hasGrammar
+	if s.Calls.Raw {
+		converter.reader = newCallReader(r, s.Calls, converter.calls, p.LastTry && !hasGrammar)
+		return converter
 	}
-	converter.arguments.Add(converter.interrupted.Arguments)
+	converter.closingTags = tagPattern.FindAllString(s.Calls.Close, -1)
+	converter.arguments.Add(interrupted.Arguments)
 	converter.finishes = !converter.arguments.Whole()
-	if converter.raw && s.Calls.Tagged() {
-		converter.tagged = newTaggedRest(s.Calls, r.schema(converter.interrupted.Name), &converter.arguments)
-	}
 	return converter
 }
 
 // Kept returns how many bytes the converter holds.
 func (c *CallConverter) Kept() int {
-	if c.tagged != nil {
-		return c.tagged.text.Len()
+	kept := c.calls.added.Len() + len(c.pending)
+	if c.reader != nil {
+		kept += len(c.reader.text)
 	}
-	return c.added.Len()
+	return kept
 }
 
 // Convert returns the framed events for one event of the server. They are valid together with
 // ErrCallWhole, and empty with any other error.
 func (c *CallConverter) Convert(e *Event, data string) (string, error) {
-	if c.finishes && c.reason == "" {
+	switch {
+	case c.reason != "":
+		return c.ending(e, data), nil
+	case c.reader != nil:
+		return c.readCalls(e, data)
+	case c.finishes:
 		return c.finishCall(e, data)
 	}
 	return c.followCall(e, data)
+}
+
+// readCalls converts an event with raw text.
+func (c *CallConverter) readCalls(e *Event, data string) (string, error) {
+	for _, d := range e.Deltas {
+		if err := c.reader.add(d.Text); err != nil {
+			return "", err
+		}
+	}
+	switch {
+	case e.Truncated:
+		c.reason = "length"
+		c.calls.flush()
+	case e.Finish:
+		c.reason = "tool_calls"
+		if err := c.reader.end(); err != nil {
+			return "", err
+		}
+	}
+	return c.calls.take() + c.ending(e, data), nil
 }
 
 // finishCall converts an event with the rest of the interrupted call.
@@ -104,48 +124,39 @@ func (c *CallConverter) finishCall(e *Event, data string) (string, error) {
 		return "", err
 	}
 
-	// Before the first key, servers differ in whether they have sent the opening brace.
-	if c.added.Len() == 0 && !c.arguments.hasKey && piece != "" {
+	// Before the first key, the server may or may not send the opening brace.
+	if c.Kept() == 0 && !c.arguments.hasKey && piece != "" {
 		piece = strings.TrimLeft(piece, prefill.Space)
 		if c.arguments.want != wantObject {
 			piece = strings.TrimPrefix(piece, "{")
-		} else if piece != "" && !c.raw && !strings.HasPrefix(piece, "{") {
+		} else if piece != "" && !strings.HasPrefix(piece, "{") {
 			piece = "{" + piece
 		}
 	}
-	piece = strings.TrimSuffix(piece, c.arguments.Add(piece))
-	c.added.WriteString(piece)
+	c.pending += strings.TrimSuffix(piece, c.arguments.Add(piece))
 
-	// A parser may close the arguments when the output ends, so only raw text counts then.
-	whole := c.arguments.Whole() && (c.raw || !e.Finish)
-	pending := c.added.String()[c.passed:]
+	// The parser may close the arguments when the output ends.
+	whole := c.arguments.Whole() && !e.Finish
 	switch {
-	case whole && (c.raw || c.hasRightKeys()):
-		return c.out.delta(arguments, pending), ErrCallWhole
+	case whole:
+		c.calls.add(c.pending)
+		if err := c.calls.endCall(); err != nil {
+			return "", err
+		}
+		return c.calls.take(), ErrCallWhole
 	case e.Truncated:
 		c.reason = "length"
-		events := ""
-		if pending != "" {
-			events = c.out.delta(arguments, pending)
-		}
-		return events + c.ending(e, data), nil
-	case whole, c.arguments.invalid, e.Finish, e.Done:
+		c.calls.add(c.pending)
+		c.calls.flush()
+	case c.arguments.invalid, e.Finish, e.Done:
 		return "", ErrUnusableCall
-	case pending == "", c.mayHaveClosingTag(pending):
-		return "", nil
+	case lengthBefore(c.pending, c.closingTags...) == len(c.pending):
+		// Text with a closing tag waits until the call is whole, because the model may have ended the
+		// call without closing its string. Another try then starts before that tag.
+		c.calls.add(c.pending)
+		c.pending = ""
 	}
-	c.passed += len(pending)
-	return c.out.delta(arguments, pending), nil
-}
-
-// mayHaveClosingTag reports whether a text has one of the closing tags, or ends with the start of one.
-// The model may then have ended the call without closing its string. Such text waits until the call is
-// whole, so that another try starts before it.
-func (c *CallConverter) mayHaveClosingTag(text string) bool {
-	end := text[max(strings.LastIndexByte(text, '<'), 0):]
-	return slices.ContainsFunc(c.closingTags, func(tag string) bool {
-		return strings.Contains(text, tag) || strings.HasPrefix(tag, end)
-	})
+	return c.calls.take() + c.ending(e, data), nil
 }
 
 // argumentsIn returns the JSON that an event adds to the interrupted call.
@@ -153,36 +164,15 @@ func (c *CallConverter) argumentsIn(e *Event) (string, error) {
 	var piece strings.Builder
 	for _, d := range e.Deltas {
 		switch {
-		case c.raw, d.IsArguments():
+		case d.IsArguments():
 			piece.WriteString(d.Text)
-		case d.IsCallName() && d.Text == c.interrupted.Name && c.added.Len() == 0:
-			// llama.cpp announces the call again.
+		case d.IsCallName() && d.Text == c.calls.call.Name && c.Kept() == 0:
+			// The server announces the call again.
 		case strings.TrimSpace(d.Text) != "":
 			return "", ErrUnusableCall
 		}
 	}
-	if c.tagged != nil {
-		return c.tagged.add(piece.String())
-	}
 	return piece.String(), nil
-}
-
-// hasRightKeys reports whether the finished call has the arguments that its function requires, and none
-// twice. llama.cpp's grammar would have seen to that, but it does not apply to the rest of a call.
-func (c *CallConverter) hasRightKeys() bool {
-	given := map[string]bool{}
-	for key := range gjson.Parse(c.interrupted.Arguments + c.added.String()).ForEach {
-		if given[key.Str] {
-			return false
-		}
-		given[key.Str] = true
-	}
-	for _, name := range c.request.schema(c.interrupted.Name).Get("required").Array() {
-		if !given[name.Str] {
-			return false
-		}
-	}
-	return true
 }
 
 // followCall converts an event with what follows a whole call.
@@ -202,11 +192,8 @@ func (c *CallConverter) followCall(e *Event, data string) (string, error) {
 				events.WriteString(c.out.delta(Text, d.Text))
 			}
 		case d.IsCallName() && c.arguments.Whole():
-			c.announced.id = d.callID(data)
+			c.announced.id = d.CallID(data)
 			c.announced.name = d.Text
-			if !c.repeatsCall {
-				events.WriteString(c.beginCall())
-			}
 		case d.IsArguments():
 			events.WriteString(c.beginCall())
 			if c.afterText || strings.TrimSpace(c.arguments.Add(d.Text)) != "" {
@@ -260,7 +247,7 @@ func (c *CallConverter) noteUsage(data string) {
 	usage := gjson.Parse(gjson.Get(data, "usage").Raw + gjson.Get(data, "response.usage").Raw)
 	switch {
 	case !usage.IsObject():
-	case c.Via == Chat:
+	case c.Via == Chat, c.Via == Completions:
 		c.usage = usage.Raw
 	default:
 		c.usage = encode(object{

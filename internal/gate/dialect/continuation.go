@@ -42,8 +42,6 @@ type Continuation struct {
 	// generate again.
 	Replay bool
 
-	// raw is set if the response has the rest of a tool call as text.
-	raw bool
 	// stops is set together with Reasoning.
 	stops reasoningStops
 }
@@ -339,7 +337,7 @@ func (r *Request) sameAsChat(s prefill.Support, post prefill.Post) (chat string,
 		return "", prompt, otherPrompt // SGLang describes these tools in its own words, and renders no Responses prompt
 	}
 	if r.Dialect == Chat {
-		prompt, err = call(post, "/tokenize", unstreamed(string(r.Body)))
+		prompt, err = tokenizeChat(s.Server, string(r.Body), post)
 		return string(r.Body), prompt, err
 	}
 	want, err := r.countInput(post)
@@ -353,8 +351,8 @@ func (r *Request) sameAsChat(s prefill.Support, post prefill.Post) (chat string,
 		}
 		tried = append(tried, chat)
 		// A template may refuse one style, and accept the next.
-		prompt, err = call(post, "/tokenize", unstreamed(chat))
-		got := prompt.Get("count").Int()
+		prompt, err = tokenizeChat(s.Server, chat, post)
+		got := cmp.Or(prompt.Get("count").Int(), prompt.Get("tokens.#").Int())
 		if err == nil && got != want && r.Dialect == Responses && r.content().media {
 			got, err = Chat.Parse([]byte(chat)).countInput(post) // SGLang expands an image only when it generates
 		}
@@ -366,6 +364,22 @@ func (r *Request) sameAsChat(s prefill.Support, post prefill.Post) (chat string,
 		}
 	}
 	return "", prompt, otherPrompt
+}
+
+// tokenizeChat returns the response from /tokenize for the prompt of a chat request.
+func tokenizeChat(server prefill.Server, chat string, post prefill.Post) (gjson.Result, error) {
+	if server != prefill.LlamaCpp {
+		return call(post, "/tokenize", unstreamed(chat))
+	}
+	rendered, err := call(post, "/apply-template", unstreamed(chat))
+	if err != nil {
+		return rendered, err
+	}
+	return call(post, "/tokenize", encode(object{
+		"model":       gjson.Get(chat, "model").Value(),
+		"content":     rendered.Get("prompt").Str,
+		"add_special": true,
+	}))
 }
 
 // countInput has the server count the tokens of the client's request.

@@ -99,8 +99,8 @@ func (d Delta) ArgumentsTrack() string {
 	return strings.TrimSuffix(d.Track, nameSuffix) + argumentsSuffix
 }
 
-// callID returns the ID of the call that the delta begins. data is that of its event.
-func (d Delta) callID(data string) string {
+// CallID returns the ID of the call that the delta begins. data is that of its event.
+func (d Delta) CallID(data string) string {
 	owner := strings.TrimSuffix(strings.TrimSuffix(d.Path, "name"), "function.")
 	return cmp.Or(gjson.Get(data, owner+"call_id").Str, gjson.Get(data, owner+"id").Str)
 }
@@ -237,6 +237,8 @@ type Prefix struct {
 	Calls []prefill.Call
 	// Unusable is set once a continuation of those calls has been unusable.
 	Unusable bool
+	// LastTry is set if no further one may follow.
+	LastTry bool
 	// Answering is set if the reasoning has ended, although there may be no text yet.
 	Answering bool
 	// Stepped is set once a separate request has finished the reasoning.

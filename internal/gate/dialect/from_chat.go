@@ -70,7 +70,7 @@ func (c *Converter) Convert(e *Event, data string) string {
 			}
 		case d.IsCallName():
 			c.afterCall = true
-			events.WriteString(c.out.call(d.callID(data), d.Text))
+			events.WriteString(c.out.call(d.CallID(data), d.Text))
 		case d.IsArguments():
 			events.WriteString(c.out.delta(arguments, d.Text))
 		}

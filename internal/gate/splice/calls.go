@@ -26,6 +26,7 @@ var (
 
 // call is a tool call, as far as the client has it.
 type call struct {
+	id        string
 	name      string
 	arguments []byte
 }
@@ -66,13 +67,13 @@ func (s *Stream) followCall(e *event) {
 	e.place = latest.arguments.Place()
 }
 
-// recordCall adds a delta of a tool call to the client's calls.
-func (s *Stream) recordCall(delta dialect.Delta) {
+// recordCall adds a delta of a tool call to the client's calls. data is that of its event.
+func (s *Stream) recordCall(delta dialect.Delta, data string) {
 	switch {
 	case s.released:
 		return
 	case delta.IsCallName():
-		s.calls = append(s.calls, call{name: strings.Clone(delta.Text)})
+		s.calls = append(s.calls, call{id: strings.Clone(delta.CallID(data)), name: strings.Clone(delta.Text)})
 	case len(s.calls) > 0:
 		last := &s.calls[len(s.calls)-1]
 		last.arguments = append(last.arguments, delta.Text...)
@@ -83,7 +84,7 @@ func (s *Stream) recordCall(delta dialect.Delta) {
 // deliveredCalls returns a copy of the client's calls.
 func (s *Stream) deliveredCalls() (calls []prefill.Call) {
 	for _, recorded := range s.calls {
-		calls = append(calls, prefill.Call{Name: recorded.name, Arguments: string(recorded.arguments)})
+		calls = append(calls, prefill.Call{ID: recorded.id, Name: recorded.name, Arguments: string(recorded.arguments)})
 	}
 	return calls
 }

@@ -25,7 +25,7 @@ const (
 var continuesCalls = prefill.Support{
 	Server: prefill.LlamaCpp,
 	Text:   true,
-	Calls:  prefill.CallSyntax{Open: "<call ", AfterName: ">", Close: "</call>"},
+	Calls:  prefill.CallSyntax{First: "<call ", Next: "<call ", AfterName: ">", Close: "</call>"},
 }
 
 // callChunks returns the chunks of a call of f, one for each piece of its arguments.
@@ -65,7 +65,7 @@ func TestCalls_Buffered(t *testing.T) {
 		withField(`"tool_choice":"required"`),
 		withField(`"stop":["xy"]`),
 		withField(`"logprobs":true`),
-		strings.Replace(callRequest, `"name":"f"`, `"name":"f","strict":true`, 1),
+		strings.Replace(callRequest, `"parameters":{`, `"strict":true,"parameters":{"$ref":"#",`, 1),
 		strings.Replace(callRequest, `"name":"f"`, `"name":"other"`, 1),
 	} {
 		s, got := callStream(body, continuesCalls, half)

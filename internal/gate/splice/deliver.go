@@ -132,7 +132,7 @@ func (s *Stream) record(e *event) {
 			s.tokens += len(delta.Text) / bytesPerToken
 		}
 		if e.followed && (delta.IsCallName() || delta.IsArguments()) {
-			s.recordCall(delta)
+			s.recordCall(delta, e.data)
 			continue
 		}
 

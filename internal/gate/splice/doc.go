@@ -30,7 +30,7 @@
 // output, and the last word may wait too. So when a server is lost, the client has either nothing,
 // or a stream that ends with a delta, or all of the output. With [Policy.Hold], output that could
 // not be continued also waits, until the response has finished. [Policy.StreamText] exempts plain
-// text from that. With Policy.Hold, a tool call can be continued too, in steps of its own.
+// text from that. With Policy.Hold, a tool call can be continued too.
 //
 // # Three endings
 //

@@ -87,7 +87,7 @@ func (s *Stream) mustHold(e *event) bool {
 // buffersCall reports whether the server has begun a first tool call that Policy.MayStreamCall holds.
 func (s *Stream) buffersCall() bool {
 	allows := s.policy.MayStreamCall
-	return s.discardsCall() && allows != nil && !allows(s.server.received.hasReasoning)
+	return s.discardsCall() && allows != nil && !allows(s.server.received.callOutput())
 }
 
 // streamsText reports whether the response's text is exempt from Policy.Hold.

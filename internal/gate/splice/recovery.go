@@ -77,7 +77,7 @@ func (s *Stream) continuationObstacle(output *shape) *dialect.Obstacle {
 		return unverifiedOllama
 	}
 	if output.hasCalls {
-		return s.request.CallObstacle(s.support, output.hasReasoning)
+		return s.request.CallObstacle(s.support, output.callOutput())
 	}
 	return s.request.Obstacle(s.support, output.hasReasoning, output.hasText)
 }

@@ -21,6 +21,8 @@ type shape struct {
 	hasTool      bool
 	// hasCalls is set if the output has tool calls that may be continued.
 	hasCalls bool
+	// opaqueID is set if the ID of one lacks its function's name.
+	opaqueID bool
 	// place is then where the output ends.
 	place dialect.Place
 	// endsInSpace is set if the text ends in white space.
@@ -50,6 +52,7 @@ func (s *shape) add(e *event) {
 		switch {
 		case e.followed && (delta.IsCallName() || delta.IsArguments()):
 			s.hasCalls = true
+			s.opaqueID = s.opaqueID || (delta.IsCallName() && !strings.Contains(delta.CallID(e.data), delta.Text))
 		case s.hasCalls && isContinuable(delta.Track):
 			if !isBlank(delta.Text) {
 				s.replayOnly = cmp.Or(s.replayOnly, outputAfterCall)
@@ -63,6 +66,11 @@ func (s *shape) add(e *event) {
 			s.replayOnly = trackObstacle(e, delta.Track)
 		}
 	}
+}
+
+// callOutput returns what the continuation of the output's tool calls depends on.
+func (s *shape) callOutput() dialect.CallOutput {
+	return dialect.CallOutput{Reasoning: s.hasReasoning, Text: s.hasText, OpaqueID: s.opaqueID}
 }
 
 // onlyReasoning reports whether the output is reasoning, without anything else and without an

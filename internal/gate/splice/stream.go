@@ -42,8 +42,8 @@ type Policy struct {
 	// VLLM is set if the servers are known to be vLLM, even without a probe.
 	VLLM bool
 	// MayStreamCall is asked before the client gets the start of a tool call that the current server
-	// could continue. reasoning is set if the response has some. If it is nil, the answer is yes.
-	MayStreamCall func(reasoning bool) bool
+	// could continue. If it is nil, the answer is yes.
+	MayStreamCall func(dialect.CallOutput) bool
 }
 
 // Stream is a response as its client sees it. It is not safe for concurrent use.
@@ -228,6 +228,7 @@ func (s *Stream) prefix() dialect.Prefix {
 		Text:      string(s.tracks[dialect.Text].text),
 		Calls:     s.deliveredCalls(),
 		Unusable:  s.unusable > 0,
+		LastTry:   s.unusable >= maxUnusable-1,
 		Tokens:    s.tokens,
 	}
 }
