@@ -32,7 +32,7 @@ var templatesDir = flag.String("templates", "",
 // family is a model family with its published chat template.
 type family struct {
 	name, template string
-	// olderTemplate is for llama.cpp and SGLang, if those cannot serve the other as they are installed.
+	// olderTemplate is for llama.cpp, if that cannot read the other.
 	olderTemplate string
 	// end is the token that ends a response with calls, and special has the family's other special tokens.
 	end, special string
@@ -100,6 +100,13 @@ var families = []family{
 	},
 }
 
+// untested has the cells that the script cannot drive, with the cause.
+var untested = map[string]string{
+	"vllm/gpt-oss":    "the server needs the model's own vocabulary",
+	"sglang/gpt-oss":  "its parser does not read a call as the template renders it",
+	"sglang/deepseek": "its own encoder refuses add_generation_prompt, which the probe needs too",
+}
+
 // familyWords are one token each, which keeps the responses short.
 var familyWords = regexp.MustCompile(`[A-Za-z]+`).FindAllString(
 	"function functions parameter invoke calls string true false write path text lines txt Say hi to call "+
@@ -136,7 +143,7 @@ func (f family) parsers(server string) []string {
 // templateFile returns the path of the family's template for a server.
 func (f family) templateFile(server string) string {
 	name := f.template
-	if server != vllm {
+	if server == llamaCpp {
 		name = cmp.Or(f.olderTemplate, name)
 	}
 	return filepath.Join(*templatesDir, name+".jinja")
@@ -345,8 +352,9 @@ func TestFamilies(t *testing.T) {
 			}
 			for _, f := range families {
 				t.Run(f.name, func(t *testing.T) {
-					if name == vllm && f.vllm == "" {
-						t.Skip("this server needs the model's own vocabulary")
+					if cause := untested[name+"/"+f.name]; cause != "" {
+						table = append(table, fmt.Sprintf("%-9s %-9s not tested: %s", name, f.name, cause))
+						t.Skip(cause)
 					}
 					cell := f.cutFamily(t, name, f.start(t, name, spec))
 					table = append(table, fmt.Sprintf("%-9s %-9s %s", name, f.name, cell))

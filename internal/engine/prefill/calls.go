@@ -41,6 +41,9 @@ func ProbeCalls(post Post, fields string, probed Support) (CallSyntax, error) {
 	syntax.Raw = p.server != LlamaCpp || !probed.Text || !syntax.isPlain()
 	if syntax.Raw {
 		syntax.leads = p.findLeads(syntax)
+		if syntax.leads == [leadKinds]string{} {
+			return CallSyntax{}, p.err
+		}
 	}
 	if p.server == LlamaCpp && syntax.Raw {
 		syntax.TagTokens = p.tagTokens(syntax)
