@@ -88,6 +88,7 @@ func (n *Node) openGate() error {
 		Cluster:    groups,
 		Candidates: groups.candidates,
 		Members:    (&poolCache{groups: groups}).members,
+		Expects:    groups.expects,
 		Inference:  groups.inference,
 		Kind:       groups.kind,
 		Model:      groups.model,

@@ -53,6 +53,12 @@ func (s groupsSeen) members(group string) []string {
 	return nodes
 }
 
+// expects implements routing.Live.Expects.
+func (s groupsSeen) expects(group, node string) bool {
+	in, _ := s.n.machine.Instance(group, node)
+	return s.n.answers(node) && (condition.Serves(in.GetState(), condition.Of(in)) || condition.Restarts(in))
+}
+
 // poolModel returns the model of the first node, which is the last primary. If its server has
 // failed, it returns that of the first node whose model has the same name, or else of the second
 // node.

@@ -46,14 +46,14 @@ func TestHealthFatalStream(t *testing.T) {
 		cancel()
 		t.Logf("try %d: %q, then %v", try+1, last.text, last.err)
 	}
-	if last.err == nil || !strings.Contains(last.err.Error(), "request_crashes_server") {
-		t.Errorf("the last try is not refused: %v", last.err)
+	if last.err == nil || !strings.Contains(last.err.Error(), "crashed again with this request") {
+		t.Errorf("the last try does not name the cause: %v", last.err)
 	}
 
 	f.awaitBoth(t, chat) // other requests are served as before
 	stop()
-	if got := <-crashes; got != 3 {
-		t.Errorf("it crashed %d servers, want 3", got)
+	if got := <-crashes; got != 2+tries {
+		t.Errorf("it caused %d crashes, want two and one for each try", got)
 	}
 }
 

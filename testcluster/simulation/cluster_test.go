@@ -23,6 +23,7 @@ import (
 	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/gate/serverside"
 	"github.com/hastate/hastate/internal/reload"
+	"github.com/hastate/hastate/internal/status/condition"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -177,6 +178,7 @@ func (n *node) startGate() {
 		Cluster:    n,
 		Candidates: n.Standbys,
 		Members:    c.members,
+		Expects:    c.expects,
 		Quorum:     func() bool { return !get(c, &c.noQuorum) },
 		Inference:  func(string) bool { return true },
 		Kind:       func(string) string { return c.engine.kind.atGates() },
@@ -240,6 +242,16 @@ func (c *cluster) members(string) (names []string) {
 		}
 	}
 	return names
+}
+
+// expects implements routing.Live.Expects.
+func (c *cluster) expects(_, name string) bool {
+	n := c.find(name)
+	e := c.engines[n.server]
+	var restarts bool
+	e.change(func() { restarts = time.Since(e.backAt) < noticeTime && !e.unreachable })
+	record := get(c, &n.record)
+	return restarts || (c.ready(name) && condition.Serves(record.GetState(), condition.Of(record)))
 }
 
 func (n *node) inPool() bool { return n.spare == nil || get(n.cluster, &n.spare.joined) }

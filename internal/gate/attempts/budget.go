@@ -8,9 +8,10 @@ import (
 )
 
 const (
-	// maxFailures is how many servers may fail with one request, unless they are down. Those get up to
-	// MaxCrashes, because their gates refuse a request that is the cause.
+	// maxFailures is how many servers may fail with one request, unless they are down.
 	maxFailures = 3
+	// maxCrashes is that number if they are down, so that a bystander outlasts the cause.
+	maxCrashes = 5
 	// maxLosses bounds the attempts that are lost for any reason.
 	maxLosses = 8
 )
@@ -71,7 +72,7 @@ type Allowance struct {
 }
 
 // MayRun reports whether the request may have another attempt.
-func (a Allowance) MayRun() bool { return a.Failures < MaxCrashes && a.losses < maxLosses }
+func (a Allowance) MayRun() bool { return a.Failures < maxCrashes && a.losses < maxLosses }
 
 // NeedsCrash reports whether one more failure ends the request, unless its server is down.
 func (a Allowance) NeedsCrash() bool { return a.Failures+1 >= maxFailures }

@@ -3,6 +3,7 @@
 package attempts
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"net/url"
@@ -17,32 +18,21 @@ import (
 // request is known by a digest, so nothing of its content is kept.
 
 const (
-	// SuspectTTL is how long a record lasts after its last crash.
+	// SuspectTTL is how long a record lasts after its last crash, unless a success erases it.
 	SuspectTTL = 10 * time.Minute
-	// MaxCrashes is after how many crashes a request is refused, even if it was never singled out.
-	MaxCrashes = 5
+	// confineAfter is after how many crashes a request is confined.
+	confineAfter = 2
 	// maxRecords bounds a Table.
 	maxRecords = 4096
-)
-
-// SuspectLevel is how much speaks against a request.
-type SuspectLevel int
-
-const (
-	// Clear requests were running in at most one crash.
-	Clear SuspectLevel = iota
-	// Suspect requests were running in more, and start one at a time.
-	Suspect
-	// Refused requests are known to crash servers.
-	Refused
 )
 
 // SuspectRecord is what is known about one request.
 type SuspectRecord struct {
 	ID string
-	// Nodes are those whose servers crashed with it, once for each crash.
-	Nodes   []string
-	Refused bool
+	// Nodes are those whose servers crashed with it, in that order.
+	Nodes []string
+	// IsCause is set once a crash has singled it out.
+	IsCause bool
 	// WasNew is Crash.New for its first crash.
 	WasNew  bool
 	Expires time.Time
@@ -52,50 +42,55 @@ type SuspectRecord struct {
 	Key string
 }
 
-// Level returns how much speaks against the request.
-func (r SuspectRecord) Level() SuspectLevel {
-	switch {
-	case r.Refused:
-		return Refused
-	case len(r.Nodes) >= 2:
-		return Suspect
+// IsConfined reports whether the request may only run on one of its Servers.
+func (r SuspectRecord) IsConfined() bool { return len(r.Nodes) >= confineAfter }
+
+// Servers returns the nodes that a confined request may run on. One that may be a bystander takes
+// whichever of its two servers is back first, so that it need not share the fate of the cause.
+func (r SuspectRecord) Servers() []string {
+	if r.IsCause {
+		return r.Nodes[len(r.Nodes)-1:]
 	}
-	return Clear
+	return r.Nodes
 }
+
+// CrashedAt returns the time of its last crash.
+func (r SuspectRecord) CrashedAt() time.Time { return r.Expires.Add(-SuspectTTL) }
 
 // Crash is a request's part in the crash of a server.
 type Crash struct {
 	Node string
-	// Alone is set if no other request was lost with it.
-	Alone bool
 	// New is set if the request had only just begun there.
 	New bool
-	// InTurn is set if the request was the one suspect that had just begun.
-	InTurn bool
+	// StartedLast is set if no other confined request has started there since.
+	StartedLast bool
 	// Overloaded is set if moved requests had given the server more than it has ever survived.
 	Overloaded bool
 }
 
 // With returns the record after a crash.
 func (r SuspectRecord) With(crash Crash, now time.Time) SuspectRecord {
+	r.Expires = now.Add(SuspectTTL)
 	if len(r.Nodes) == 0 {
 		r.WasNew = crash.New
 	}
-	r.Refused = r.Refused || r.isProvenBy(crash)
-	r.Expires = now.Add(SuspectTTL)
+	if r.IsConfined() {
+		// In an overload, any request may be the one too many.
+		singledOut := crash.StartedLast && (r.WasNew || !crash.Overloaded)
+		isKnown := r.IsCause && r.Servers()[0] == crash.Node
+		if !singledOut || isKnown {
+			return r
+		}
+		r.IsCause = true
+	}
 	r.Nodes = append(slices.Clip(r.Nodes), crash.Node)
 	return r
 }
 
-// isProvenBy reports whether one more crash shows that the request is the cause.
-func (r SuspectRecord) isProvenBy(crash Crash) bool {
-	switch {
-	case len(r.Nodes) < 2: // two servers may crash together, whatever they run
-		return false
-	case crash.Overloaded: // any request may be the one too many
-		return crash.InTurn && r.WasNew
-	}
-	return crash.Alone || crash.InTurn || len(r.Nodes)+1 >= MaxCrashes
+// supersedes reports whether r wins over another record of the request. All gates must keep the same
+// one in whatever order they get them, or each server could leave the request to another.
+func (r SuspectRecord) supersedes(other SuspectRecord) bool {
+	return cmp.Or(cmp.Compare(len(r.Nodes), len(other.Nodes)), slices.Compare(r.Nodes, other.Nodes)) >= 0
 }
 
 // Encode returns the record in the form that gates exchange. It does not depend on their clocks.
@@ -103,7 +98,7 @@ func (r SuspectRecord) Encode(now time.Time) string {
 	return url.Values{
 		"id":        {r.ID},
 		"node":      r.Nodes,
-		"convicted": {strconv.FormatBool(r.Refused)},
+		"convicted": {strconv.FormatBool(r.IsCause)},
 		"new":       {strconv.FormatBool(r.WasNew)},
 		"ttl":       {r.Expires.Sub(now).String()},
 	}.Encode()
@@ -116,7 +111,7 @@ func DecodeSuspect(text string, now time.Time) SuspectRecord {
 	return SuspectRecord{
 		ID:      query.Get("id"),
 		Nodes:   query["node"],
-		Refused: query.Get("convicted") == "true",
+		IsCause: query.Get("convicted") == "true",
 		WasNew:  query.Get("new") == "true",
 		Expires: now.Add(min(ttl, SuspectTTL)),
 	}
@@ -126,15 +121,15 @@ func DecodeSuspect(text string, now time.Time) SuspectRecord {
 type Suspects struct {
 	mu      sync.Mutex
 	records map[string]SuspectRecord
-	// refusedAt is when it last got the record of a refused request.
-	refusedAt time.Time
+	// foundAt is when it last got the record of a cause.
+	foundAt time.Time
 }
 
-// RefusedSince reports whether a request was found to crash servers after a point in time.
-func (t *Suspects) RefusedSince(since time.Time) bool {
+// FoundCauseSince reports whether a request was found to crash servers after a point in time.
+func (t *Suspects) FoundCauseSince(since time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.refusedAt.After(since)
+	return t.foundAt.After(since)
 }
 
 // Get returns a request's record, which is empty but for its ID if there is none.
@@ -147,20 +142,25 @@ func (t *Suspects) Get(id string, now time.Time) SuspectRecord {
 	return SuspectRecord{ID: id}
 }
 
-// Put stores a record. One that has expired deletes its predecessor.
+// Put stores a record, unless it knows of more crashes. One that has expired deletes its predecessor.
 func (t *Suspects) Put(r SuspectRecord, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	delete(t.records, r.ID)
 	if !now.Before(r.Expires) {
+		delete(t.records, r.ID)
 		return
 	}
-	if r.Refused {
-		t.refusedAt = now
+	if old := t.records[r.ID]; now.Before(old.Expires) && !r.supersedes(old) {
+		return
 	}
-	for level := Clear; level <= r.Level() && len(t.records) >= maxRecords; level++ {
+	if r.IsCause {
+		t.foundAt = now
+	}
+
+	// Bystanders make room first.
+	if len(t.records) >= maxRecords {
 		maps.DeleteFunc(t.records, func(_ string, old SuspectRecord) bool {
-			return !now.Before(old.Expires) || old.Level() <= min(level, Suspect)
+			return !now.Before(old.Expires) || !old.IsCause
 		})
 	}
 	if t.records == nil {
@@ -171,21 +171,20 @@ func (t *Suspects) Put(r SuspectRecord, now time.Time) {
 	}
 }
 
-// Warnings describes the requests that this gate has found to crash servers, with one line for each
-// group.
+// Warnings describes the requests that this gate has confined, with one line for each group.
 func (t *Suspects) Warnings(now time.Time) (lines []string) {
 	keys := map[string][]string{}
 	t.mu.Lock()
 	for _, r := range t.records {
-		if r.Group != "" && r.Refused && now.Before(r.Expires) {
+		if r.Group != "" && r.IsConfined() && now.Before(r.Expires) {
 			keys[r.Group] = append(keys[r.Group], r.Key)
 		}
 	}
 	t.mu.Unlock()
 	for group, names := range keys {
-		lines = append(lines, fmt.Sprintf("group %s has requests (%d) from %s that crashed model servers, "+
-			"and are refused for %v: check the servers' logs",
-			group, len(names), senders(names), SuspectTTL))
+		lines = append(lines, fmt.Sprintf("group %s has requests (%d) from %s that were lost in several crashes, "+
+			"and are kept from its other servers until they succeed: check the servers' logs",
+			group, len(names), senders(names)))
 	}
 	return lines
 }

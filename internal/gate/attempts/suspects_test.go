@@ -3,58 +3,78 @@
 package attempts
 
 import (
+	"slices"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 )
 
-func TestTable(t *testing.T) {
+// after returns the record of a request after some crashes, as another gate gets it.
+func after(now time.Time, crashes ...Crash) SuspectRecord {
+	record := SuspectRecord{ID: "request"}
+	for _, crash := range crashes {
+		record = DecodeSuspect(record.With(crash, now).Encode(now), now)
+	}
+	return record
+}
+
+func TestSuspects_KeepTheCauseInAFlood(t *testing.T) {
 	var table Suspects
 	now := time.Unix(1e9, 0)
-	twice := SuspectRecord{ID: "a"}.With(Crash{}, now).With(Crash{}, now)
-	if twice.Level() != Suspect {
-		t.Errorf("after two crashes: level %d", twice.Level())
-	}
-	convict := twice.With(Crash{InTurn: true}, now)
-	table.Put(DecodeSuspect(convict.Encode(now), now), now)
+	table.Put(after(now, Crash{}, Crash{}, Crash{StartedLast: true}), now)
 	for i := range 3 * maxRecords {
 		table.Put(SuspectRecord{ID: strconv.Itoa(i)}.With(Crash{}, now).With(Crash{}, now), now)
 	}
 	if len(table.records) > maxRecords {
 		t.Errorf("%d records", len(table.records))
 	}
-	if level := table.Get("a", now.Add(SuspectTTL-time.Second)).Level(); level != Refused {
-		t.Errorf("after a flood of suspects: level %d", level)
+	if !table.Get("request", now.Add(SuspectTTL-time.Second)).IsCause {
+		t.Error("the flood has displaced it")
 	}
-	if level := table.Get("a", now.Add(SuspectTTL)).Level(); level != Clear {
-		t.Errorf("after the TTL: level %d", level)
+	if table.Get("request", now.Add(SuspectTTL)).IsConfined() {
+		t.Error("it outlasts its TTL")
 	}
 }
 
-func TestRecord_IsRefusedOnceItIsSingledOut(t *testing.T) {
-	alone := Crash{Alone: true, New: true}
-	inTurn := Crash{InTurn: true}
-	oneTooMany := Crash{InTurn: true, Overloaded: true}
+func TestSuspects_AgreeInAnyOrder(t *testing.T) {
+	now := time.Now()
+	a, b := Crash{Node: "a", StartedLast: true}, Crash{Node: "b", StartedLast: true}
+	records := []SuspectRecord{after(now, a, b, a), after(now, a, b, b), after(now, a, b)}
+	for first := range records {
+		var table Suspects
+		for _, record := range slices.Concat(records[first:], records[:first]) {
+			table.Put(record, now)
+		}
+		if got := table.Get("request", now).Servers(); !slices.Equal(got, []string{"b"}) {
+			t.Errorf("beginning with record %d, its servers are %q", first, got)
+		}
+	}
+}
+
+func TestRecord_ConfinesARequest(t *testing.T) {
+	a, b := Crash{Node: "a"}, Crash{Node: "b"}
+	last := Crash{Node: "a", StartedLast: true}
+	oneTooMany := Crash{Node: "a", StartedLast: true, Overloaded: true}
 	for name, c := range map[string]struct {
 		crashes []Crash
-		want    SuspectLevel
+		// want has its servers, or is empty if it is not confined.
+		want string
 	}{
-		"alone in one crash":             {[]Crash{alone}, Clear},
-		"alone in two":                   {[]Crash{alone, alone}, Suspect},
-		"alone in the third":             {[]Crash{{}, {}, alone}, Refused},
-		"in its turn in the third":       {[]Crash{{}, {}, inTurn}, Refused},
-		"one too many in the third":      {[]Crash{{}, {}, oneTooMany}, Suspect},
-		"the same, and new in the first": {[]Crash{{New: true}, {}, oneTooMany}, Refused},
-		"a bystander of four":            {make([]Crash, MaxCrashes-1), Suspect},
-		"there for five":                 {make([]Crash, MaxCrashes), Refused},
+		"one crash":                      {[]Crash{last}, ""},
+		"two":                            {[]Crash{a, b}, "ab"},
+		"a bystander of a third":         {[]Crash{a, b, a}, "ab"},
+		"singled out by a third":         {[]Crash{a, b, last}, "a"},
+		"one too many in the third":      {[]Crash{a, b, oneTooMany}, "ab"},
+		"the same, and new in the first": {[]Crash{{Node: "a", New: true}, b, oneTooMany}, "a"},
+		"its server was replaced":        {[]Crash{a, b, last, {Node: "c", StartedLast: true}}, "c"},
 	} {
-		now := time.Now()
-		var record SuspectRecord
-		for _, crash := range c.crashes {
-			record = DecodeSuspect(record.With(crash, now).Encode(now), now)
+		got := ""
+		if record := after(time.Now(), c.crashes...); record.IsConfined() {
+			got = strings.Join(record.Servers(), "")
 		}
-		if record.Level() != c.want {
-			t.Errorf("%s: level %d, want %d", name, record.Level(), c.want)
+		if got != c.want {
+			t.Errorf("%s: its servers are %q, want %q", name, got, c.want)
 		}
 	}
 }

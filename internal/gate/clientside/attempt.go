@@ -6,10 +6,8 @@ import (
 	"context"
 	"net/http"
 	"strconv"
-	"strings"
 	"time"
 
-	"github.com/hastate/hastate/internal/gate/attempts"
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/protocol"
 	"github.com/hastate/hastate/internal/gate/upstream"
@@ -34,7 +32,7 @@ func (g *Gate) try(call *call, dest target, out *http.Request) (*http.Response, 
 	failure, byServer := call.Explain(ctx, failure)
 	call.visit.Failed(failure, byServer)
 	call.End()
-	return nil, failure
+	return nil, call.followConfinement(failure)
 }
 
 // runAttempt sends the request of an attempt that has begun, and checks and accepts the response.
@@ -193,13 +191,9 @@ func (g *Gate) send(call *call, dest target, req *http.Request) (*http.Response,
 // beforeSend runs the last checks of an attempt. For a stream that is being resumed, it also gives
 // req its body.
 func (g *Gate) beforeSend(call *call, dest target, req *http.Request) *protocol.Failure {
-	// Refuse a request that crashes servers. Only another gate is told its digest.
-	var toGate http.Header
-	if dest.local == nil {
-		toGate = req.Header
-	}
-	if failure := call.CheckCrashes(toGate); failure != nil {
-		return failure
+	if dest.local == nil && call.Digest != "" {
+		digest := protocol.Digest{ID: call.Digest, Moved: call.Moved(), Lost: call.Lost()}
+		req.Header.Set(protocol.HeaderDigest, digest.Encode())
 	}
 
 	// The gate may not have known the kind of server when it admitted the request.
@@ -258,11 +252,7 @@ func (g *Gate) sendToGate(call *call, node string, req *http.Request) (*http.Res
 	// The gate reports a failure, in headers without a body.
 	_ = res.Body.Close()
 	failure := protocol.ReadFailure(res.Header)
-	record, isSuspect := strings.CutPrefix(failure.Refusal, protocol.RefusedSuspect)
 	switch {
-	case isSuspect:
-		// The request has crashed servers. With the record, this gate refuses it from now on.
-		g.cfg.Suspects.Put(attempts.DecodeSuspect(record, time.Now()), time.Now())
 	case failure.Kind == protocol.KindOverloaded && !call.resuming():
 		// Another server's gate may have room. More attempts than that would only add to the load.
 		if call.wasShed {

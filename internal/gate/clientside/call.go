@@ -40,6 +40,8 @@ type call struct {
 	balancing *pool.Request
 	// primaryOnly is set once a member has refused to serve the request without the lease.
 	primaryOnly bool
+	// confined is set once a server's gate has left the request to another server, after crashes.
+	confined bool
 	// wasShed is set once a gate that is short of CPU has refused the request.
 	wasShed bool
 

@@ -24,7 +24,7 @@ const (
 const holdPoll = 100 * time.Millisecond
 
 // suspectPause is how long a request waits after its second lost server. The gates learn meanwhile that
-// it is a suspect.
+// it is confined.
 const suspectPause = time.Second
 
 // heldRequest is a request that waits for a target after a failure.

@@ -3,7 +3,6 @@
 package clientside_test
 
 import (
-	"errors"
 	"io"
 	"net/http"
 	"strconv"
@@ -20,6 +19,7 @@ import (
 	"github.com/hastate/hastate/internal/gate/protocol"
 	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/testutil/gatetest"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // stalling is a pool that fills n1 first. The gate of n1 sends no reports from stall until thaw.
@@ -238,29 +238,23 @@ func TestRace_NeedsASilentHostAndAFreeSlot(t *testing.T) {
 	}
 }
 
-func TestCrashGuard_ASecondAttemptIsRefusedToo(t *testing.T) {
+func TestCrashGuard_AHedgeIsConfinedToo(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		first, second := newManual("n1"), newManual("n2")
 		s := newStalling(t, first, second)
 		id := strconv.FormatUint(xxhash.Sum64String("default"+gatetest.ChatPath+"?\n"+gatetest.Poison), 16)
 		for _, n := range s.entry.World.All() {
 			if n.ID == "n2" {
-				n.Shared.Suspects.Put(
-					attempts.SuspectRecord{ID: id, Refused: true, Expires: time.Now().Add(attempts.SuspectTTL)},
-					time.Now(),
-				)
+				crash := attempts.Crash{Node: "n1"}
+				now := time.Now()
+				n.Shared.Suspects.Put(attempts.SuspectRecord{ID: id}.With(crash, now).With(crash, now), now)
 			}
 		}
 		client := gatetest.Visit(t, s.entry)
 		client.Send(gatetest.RawRequest("POST", gatetest.ChatPath, gatetest.Poison))
 		<-first.arrived
 		s.stall()
-		gatetest.Until(t, func() error {
-			if len(second.arrived) == 0 && !s.entry.Shared.Suspects.Get(id, time.Now()).Refused {
-				return errors.New("n2 has not been asked")
-			}
-			return nil
-		})
+		wait.Elapse(2 * protocol.ReportTimeout)
 		first.respond <- struct{}{}
 		client.Receives("POST", "n1")
 		if len(second.arrived) > 0 {

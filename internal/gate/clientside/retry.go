@@ -7,6 +7,7 @@ import (
 	"errors"
 	"net"
 	"net/http"
+	"strings"
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
@@ -110,7 +111,7 @@ func (g *Gate) recordLoss(call *call, connErr error, newOutput bool) bool {
 		budget.Lose(true)
 	case g.serverDown(call):
 		budget.Lose(true)
-		if call.Digest == "" { // no gate would refuse it
+		if call.Digest == "" { // no gate could confine it
 			budget.Exhaust()
 		}
 	case mayBeNetwork:
@@ -119,6 +120,7 @@ func (g *Gate) recordLoss(call *call, connErr error, newOutput bool) bool {
 		budget.Exhaust()
 	}
 
+	call.Result.Lost = budget.State().Failures > 0
 	call.startCooldown()
 	if call.resendAllowed {
 		call.lastLostNode = call.target.name(g.cfg.Node)
@@ -126,6 +128,32 @@ func (g *Gate) recordLoss(call *call, connErr error, newOutput bool) bool {
 
 	// After new output, the next attempt continues the stream and repeats nothing.
 	return budget.State().MayRun() && (newOutput || call.repeatable())
+}
+
+// followConfinement acts on the failure with which a server's gate turns a confined request away, and
+// returns any other as it is. The request waits for one of its own servers, unless it has just crashed
+// the only one. Its client then gets an error, as it would without a gate.
+func (c *call) followConfinement(failure *protocol.Failure) *protocol.Failure {
+	record, isConfined := strings.CutPrefix(failure.Refusal, protocol.RefusedSuspect)
+	if !isConfined || c.isHedge() {
+		return failure
+	}
+	if c.Lost() && attempts.DecodeSuspect(record, time.Now()).IsCause {
+		c.budget.Exhaust()
+		return &protocol.Failure{
+			Status: http.StatusBadGateway,
+			Final:  true,
+			Code:   "request_crashes_server",
+			Reason: "the model server has crashed again with this request: " +
+				"change it, or have the operator check the server's logs",
+		}
+	}
+
+	c.confined = true
+	if !c.Config.Limits.HoldTimeIsSet {
+		c.extendHold()
+	}
+	return failure
 }
 
 // closedOrTimedOut reports whether a connection timed out or was closed by this gate.

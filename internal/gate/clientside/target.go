@@ -100,6 +100,9 @@ func (g *Gate) choose(call *call) (target, *protocol.Failure) {
 // or why it must wait. A member that has yet to be polled needs no lease, so that the request can
 // still be raced if that server stalls. primary and failure are the results of choosePrimary.
 func (g *Gate) balancedAtPrimary(call *call, primary target, failure *protocol.Failure) (target, *protocol.Failure) {
+	if call.confined { // under the lease, any server would take it
+		return target{}, protocol.Unavailable("the request waits for the model server that has crashed with it")
+	}
 	if failure == nil {
 		failure = call.balancing.CheckLeased(primary.name(g.cfg.Node), primary.epoch)
 	}

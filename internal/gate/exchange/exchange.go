@@ -69,6 +69,8 @@ type Result struct {
 	// MemberReason is what that member gave as the reason.
 	MemberReason string
 	Retries      int
+	// Lost is set once a server has failed while it had the request.
+	Lost bool
 	// Held is how long the request has waited for a primary.
 	Held time.Duration
 	// Queued is how long the request has waited for a slot in a full pool.

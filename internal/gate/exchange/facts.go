@@ -80,6 +80,8 @@ type Sender struct {
 	Resends bool
 	// Moved is protocol.Digest.Moved.
 	Moved bool
+	// Lost is protocol.Digest.Lost.
+	Lost bool
 	// Prefilled is protocol.HeaderPrefilled. An application gate's own probes have none.
 	Prefilled string
 }

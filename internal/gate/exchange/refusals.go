@@ -5,7 +5,6 @@ package exchange
 import (
 	"fmt"
 	"net/http"
-	"time"
 
 	"github.com/hastate/hastate/internal/gate/inference"
 	"github.com/hastate/hastate/internal/gate/protocol"
@@ -50,34 +49,8 @@ func (e *Exchange) CheckServerKey(req *http.Request, channel func(*http.Request)
 // Moved reports whether the request comes from a server that was lost, or has waited for one.
 func (e *Exchange) Moved() bool { return e.Result.Retries > 0 || e.From.Moved }
 
-// CheckCrashes refuses a request that has crashed servers. Otherwise it adds the request's
-// digest to toGate, the headers of an attempt at another gate. toGate is nil for a local attempt.
-func (e *Exchange) CheckCrashes(toGate http.Header) *protocol.Failure {
-	if e.Digest == "" {
-		return nil // the request cannot crash a server
-	}
-	record := e.Config.Suspects.Get(e.Digest, time.Now())
-	if !record.Refused {
-		if toGate != nil {
-			toGate.Set(protocol.HeaderDigest, protocol.Digest{ID: e.Digest, Moved: e.Moved()}.Encode())
-		}
-		return nil
-	}
-
-	// Another member's gate gets the record, so that it can refuse the client itself.
-	if e.Trusted() {
-		refusal := protocol.RefusedSuspect + record.Encode(time.Now())
-		return protocol.Refuse(refusal, "the request has crashed model servers")
-	}
-	return e.Reject("crash", &protocol.Failure{
-		Status: http.StatusBadRequest,
-		Code:   "request_crashes_server",
-		Reason: fmt.Sprintf(
-			"this request has crashed the model server several times, and is refused for another %v: "+
-				"change it, or have the operator check the server's logs",
-			time.Until(record.Expires).Round(time.Second)),
-	})
-}
+// Lost reports whether a server has failed while it had the request.
+func (e *Exchange) Lost() bool { return e.Result.Lost || e.From.Lost }
 
 // MaxKept returns how full the gate's buffer may get with the request's body. On a route with
 // client limits, half of the buffer is reserved for clients with few requests in progress.

@@ -11,6 +11,7 @@ const (
 	// maxDigest is the length of the longest Digest.ID.
 	maxDigest = 16
 	movedMark = "moved"
+	lostMark  = "lost"
 )
 
 // Digest is what a server's gate needs to find the cause of a crash.
@@ -19,11 +20,16 @@ type Digest struct {
 	ID string
 	// Moved is set if the request comes from a server that was lost, or has waited for one.
 	Moved bool
+	// Lost is set if a server has failed while it had the request. It implies Moved.
+	Lost bool
 }
 
 // Encode returns the value of HeaderDigest.
 func (d Digest) Encode() string {
-	if d.Moved {
+	switch {
+	case d.Lost:
+		return d.ID + ";" + lostMark
+	case d.Moved:
 		return d.ID + ";" + movedMark
 	}
 	return d.ID
@@ -35,5 +41,5 @@ func ReadDigest(header http.Header) Digest {
 	if len(id) > maxDigest {
 		return Digest{}
 	}
-	return Digest{ID: id, Moved: mark == movedMark}
+	return Digest{ID: id, Moved: mark == movedMark || mark == lostMark, Lost: mark == lostMark}
 }

@@ -135,7 +135,7 @@ const (
 	RefusedFull    = "full"     // the server has no room for a balanced request
 	RefusedPass    = "pass"     // the request did not have the receiver's pass
 	RefusedClient  = "client"   // the response is meant for the application gate's client, such as 401
-	RefusedSuspect = "suspect?" // the request has crashed servers; its record follows
+	RefusedSuspect = "suspect?" // the request is confined after crashes; its record follows
 	RefusedTurns   = "turns"    // the server has not said which requests are turns
 
 	// Move no streams, all, or those that may not stay movable.

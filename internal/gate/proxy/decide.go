@@ -107,9 +107,7 @@ func (c *content) prepare(found *names) *protocol.Failure {
 			return failure
 		}
 	}
-	if failure := c.checkCrashes(); failure != nil {
-		return failure
-	}
+	c.setDigest()
 	c.askForUsage()
 	return nil
 }

@@ -21,9 +21,8 @@ var headersOfATry = strings.Fields(`Accept-Encoding Amz-Sdk- B3 Baggage Connecti
 	X-Cloud-Trace-Context X-Correlation-Id X-Datadog- X-Envoy- X-Forwarded- X-Ha- X-Idempotency-Key X-Real-Ip
 	X-Request-Id X-Stainless-`)
 
-// checkCrashes identifies a request that runs the model by a digest, and refuses it if it has
-// crashed servers.
-func (c *content) checkCrashes() *protocol.Failure {
+// setDigest identifies a request that runs the model, in case it crashes servers.
+func (c *content) setDigest() {
 	call := c.call
 	if call.FromGate() { // a continuation has another body than the client's request
 		call.Digest = protocol.ReadDigest(c.r.Header).ID
@@ -34,7 +33,6 @@ func (c *content) checkCrashes() *protocol.Failure {
 	if call.Digest == "" && !call.Trusted() && usesModel && hasWholeBody {
 		call.Digest = c.digest()
 	}
-	return call.CheckCrashes(nil) // nil: there is no attempt yet whose headers need the digest
 }
 
 // digest covers all input of the server. A known engine takes none from the headers.

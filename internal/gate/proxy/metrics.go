@@ -66,8 +66,7 @@ func newMetrics(g *Gate) *metrics {
 	g.shared.Rejections = counterByGroup("hastate_gate_rejections_total",
 		"Requests refused by a client limit (rate, concurrent, body or held), by a full queue (queue), "+
 			"for lack of CPU (overload), "+
-			"on a protected route (path), for their API key (key), "+
-			"for an unknown model (model) or because they crash servers (crash).",
+			"on a protected route (path), for their API key (key) or for an unknown model (model).",
 		"reason")
 
 	m.duration = set.Histogram("hastate_gate_request_seconds",

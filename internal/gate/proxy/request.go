@@ -109,6 +109,7 @@ func senderOf(header http.Header) exchange.Sender {
 		Placement:  protocol.ReadPlacement(header),
 		AsFallback: header.Get(protocol.HeaderFallback) != "",
 		Moved:      protocol.ReadDigest(header).Moved,
+		Lost:       protocol.ReadDigest(header).Lost,
 		Prefilled:  header.Get(protocol.HeaderPrefilled),
 		Check:      header.Get(protocol.HeaderCheck) != "",
 		Examine:    header.Get(protocol.HeaderExamine) != "",

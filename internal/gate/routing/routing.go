@@ -114,6 +114,9 @@ type Live struct {
 	// Members returns the nodes over which a group is balanced, in priority order, whether they
 	// respond or not. It must not block. If it is nil, they are the primary and Candidates.
 	Members func(group string) []string
+	// Expects reports whether a node's server works, or is expected back from a restart. It must not
+	// block. If it is nil, that holds for the Members.
+	Expects func(group, node string) bool
 	// Quorum reports whether this node is in contact with a quorum. It must not block. If it is
 	// nil, a quorum is assumed.
 	Quorum func() bool
@@ -227,6 +230,14 @@ func (v *View) Members(group string) []string {
 			func(node string) bool { return node == "" })
 	}
 	return v.Live.Members(group)
+}
+
+// Expects reports whether a node's server works, or is expected back from a restart.
+func (v *View) Expects(group, node string) bool {
+	if v.Following() || v.Live.Expects == nil {
+		return slices.Contains(v.Members(group), node)
+	}
+	return v.Live.Expects(group, node)
 }
 
 // Quorum reports whether the cluster can elect a primary.

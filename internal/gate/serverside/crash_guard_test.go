@@ -14,7 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/hastate/hastate/internal/engine/evidence"
+	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/gate/balance"
 	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/gate/serverside"
@@ -31,6 +31,8 @@ type crashingPool struct {
 	cured atomic.Bool
 	hold  atomic.Pointer[func(*http.Request)]
 	down  sync.Map
+	// ran has the servers that have crashed with the poison.
+	ran sync.Map
 }
 
 func newCrashingPool(t *testing.T, change ...func(*proxy.Config)) *crashingPool {
@@ -45,6 +47,7 @@ func newCrashingPool(t *testing.T, change ...func(*proxy.Config)) *crashingPool 
 			}
 			p.crashes.Add(1)
 			p.down.Store(id, true)
+			p.ran.Store(id, true)
 			if strings.Contains(input, `"stream":true`) { // as vLLM does
 				const events = `data: {"error":{"message":"EngineDeadError","code":500}}` + "\n\ndata: [DONE]\n\n"
 				wait.Elapse(2 * time.Second) // until it notices that its engine has died
@@ -102,19 +105,57 @@ func (p *crashingPool) warnings() (lines []string) {
 	return lines
 }
 
-func TestCrashGuard_RefusesARequestThatRanAloneAtAnyGate(t *testing.T) {
+// restartAll restarts each server soon after its crash, until the test ends.
+func (p *crashingPool) restartAll(t *testing.T) {
+	t.Helper()
+	var restarts sync.WaitGroup
+	t.Cleanup(restarts.Wait)
+	restarts.Go(func() {
+		for retry.Sleep(t.Context(), 3*time.Second) == nil {
+			p.restart()
+		}
+	})
+}
+
+// victims returns how many servers have crashed since the last call.
+func (p *crashingPool) victims() (count int) {
+	for range p.ran.Range {
+		count++
+	}
+	p.ran.Clear()
+	return count
+}
+
+func TestCrashGuard_ConfinesARequestAtAnyGate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newCrashingPool(t)
+		p.restartAll(t)
 		first := p.witness(t, "w1")
-		p.send(t, first, gatetest.Poison, http.StatusServiceUnavailable, "", 3)
-		p.restart()
-		for _, entry := range []*gatetest.Node{first, p.witness(t, "w2"), p.nodes[0]} {
-			p.send(t, entry, gatetest.Poison, http.StatusBadRequest, "request_crashes_server", 3)
-			p.send(t, entry, `{"messages":[]}`, http.StatusOK, "", 3)
+		p.send(t, first, gatetest.Poison, http.StatusBadGateway, "request_crashes_server", 3)
+		if got := p.victims(); got != 2 {
+			t.Errorf("it has taken down %d of three servers", got)
+		}
+
+		crashes := int64(3)
+		for _, entry := range []*gatetest.Node{first, p.witness(t, "w2"), p.nodes[0], p.nodes[1], p.nodes[2]} {
+			wait.Elapse(3 * time.Second)
+			crashes++
+			p.send(t, entry, gatetest.Poison, http.StatusBadGateway, "request_crashes_server", crashes)
+			p.send(t, entry, `{"messages":[]}`, http.StatusOK, "", crashes)
+		}
+		if got := p.victims(); got != 1 {
+			t.Errorf("its repetitions have crashed %d servers", got)
 		}
 		got := strings.Join(p.warnings(), "\n")
-		if !strings.Contains(got, `key "web" that crashed model`) || strings.Contains(got, "secret") {
+		if !strings.Contains(got, `key "web" that were lost in several crashes`) || strings.Contains(got, "secret") {
 			t.Errorf("warnings: %s", got)
+		}
+
+		p.cured.Store(true)
+		p.send(t, first, gatetest.Poison, http.StatusOK, "", crashes)
+		wait.Elapse(time.Second)
+		if got := p.warnings(); len(got) > 0 {
+			t.Errorf("after a success: %q", got)
 		}
 	})
 }
@@ -125,83 +166,52 @@ func TestCrashGuard_ACrashInsideAStream(t *testing.T) {
 		p := newCrashingPool(t)
 		entry := p.witness(t, "w1")
 		_, text, err := gatetest.TryAsk(t, entry, "POST", gatetest.ChatPath, fatal, "X-Api-Key", "k1")
-		if err == nil || !strings.Contains(text, "EngineDeadError") {
-			t.Errorf("%v after %s", err, text)
+		if err == nil || p.victims() != 2 {
+			t.Errorf("%v after %s and %d crashes", err, text, p.crashes.Load())
 		}
-		p.restart()
-		p.send(t, entry, fatal, http.StatusBadRequest, "request_crashes_server", 3)
 	})
 }
 
-// On a slow host, the end of a client's previous request overlaps with the fatal one.
-func TestCrashGuard_ARequestIsAloneIfNoOtherIsLost(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const fatal = `{"stream":true,"messages":[{"role":"user","content":"poison"}]}`
-		p := newCrashingPool(t)
-		entry := p.witness(t, "w1")
-		arrived := make(chan struct{}, len(p.nodes))
-		p.hold.Store(new(func(r *http.Request) {
-			if r.URL.Path == "/v1/embeddings" {
-				arrived <- struct{}{}
-				wait.Elapse(time.Second)
-			}
-		}))
-		others := gatetest.NewSenders(t)
-		defer others.Wait()
-		for range p.nodes {
-			others.Send(t.Context(), p.nodes[0], "k1", "{}")
-			<-arrived
-		}
-
-		_, _, _ = gatetest.TryAsk(t, entry, "POST", gatetest.ChatPath, fatal, "X-Api-Key", "k1")
-		p.restart()
-		p.send(t, entry, fatal, http.StatusBadRequest, "request_crashes_server", 3)
-	})
-}
-
-func TestCrashGuard_RefusesNoOtherInput(t *testing.T) {
+func TestCrashGuard_ConfinesNoOtherInput(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newCrashingPool(t)
 		entry := p.witness(t, "w1")
-		for _, c := range []struct {
-			query string
-			want  int
-		}{{"?q=poison", 503}, {"?q=poison", 400}, {"?q=water", 200}} {
-			res, text := gatetest.Ask(t, entry, "POST", gatetest.ChatPath+c.query, "{}", "X-Api-Key", "k1")
-			if res.StatusCode != c.want {
-				t.Errorf("%s: %d %s", c.query, res.StatusCode, text)
+		for _, want := range []struct {
+			value  string
+			status int
+		}{{"poison", http.StatusServiceUnavailable}, {"water", http.StatusOK}} {
+			res, text := gatetest.Ask(t, entry, "POST", gatetest.ChatPath+"?q="+want.value, "{}", "X-Api-Key", "k1")
+			if res.StatusCode != want.status {
+				t.Errorf("%s: %d %s", want.value, res.StatusCode, text)
 			}
-			p.restart()
 		}
 	})
 }
 
-// The third crash comes in the suspect's turn, so it does not matter what else the servers have.
-func TestCrashGuard_SinglesOutARequestOnBusyServers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		p := newCrashingPool(t)
-		ctx, leave := context.WithCancel(t.Context())
-		others, arrived := gatetest.NewSenders(t), make(chan struct{}, 100)
-		defer others.Wait()
-		defer leave()
-		p.hold.Store(new(func(r *http.Request) {
-			if r.URL.Path == "/v1/embeddings" {
-				arrived <- struct{}{}
-				<-r.Context().Done()
-			}
-		}))
-		for range p.nodes {
-			others.Send(ctx, p.nodes[0], "k1", "{}")
-			<-arrived
-		}
-		entry := p.witness(t, "w1")
-		p.send(t, entry, gatetest.Poison, http.StatusServiceUnavailable, "", 3)
-		p.restart()
-		p.send(t, entry, gatetest.Poison, http.StatusBadRequest, "request_crashes_server", 3)
-	})
+func TestCrashGuard_AnotherServerReplacesOneThatIsGone(t *testing.T) {
+	for name, isExpected := range map[string]bool{"they restart": true, "they are gone": false} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				p := newCrashingPool(t, func(c *proxy.Config) {
+					c.Expects = func(string, string) bool { return isExpected }
+				})
+				entry := p.witness(t, "w1")
+				p.send(t, entry, gatetest.Poison, http.StatusServiceUnavailable, "", 2)
+				for _, n := range p.nodes {
+					_, crashed := p.ran.Load(n.ID)
+					n.SetReady(!crashed)
+				}
+				p.cured.Store(true)
+				wait.Elapse(time.Minute)
+
+				want := map[bool]int{true: http.StatusServiceUnavailable, false: http.StatusOK}[isExpected]
+				p.send(t, entry, gatetest.Poison, want, "", 2)
+			})
+		})
+	}
 }
 
-func TestCrashGuard_SuspectsStartOneAtATime(t *testing.T) {
+func TestCrashGuard_ConfinedRequestsStartInTurns(t *testing.T) {
 	for name, queued := range map[string]int{"a server with room": 0, "a full server": 1} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -221,30 +231,31 @@ func TestCrashGuard_SuspectsStartOneAtATime(t *testing.T) {
 					}
 				})
 				w.Serve(node, 7)
-				send := func(body string) {
-					gatetest.Visit(t, node).Send(gatetest.RawRequest("POST", gatetest.ChatPath, body))
-					wait.Elapse(100 * time.Millisecond)
+				send := func(bodies ...string) {
+					for _, body := range bodies {
+						gatetest.Visit(t, node).Send(gatetest.RawRequest("POST", gatetest.ChatPath, body))
+						wait.Elapse(100 * time.Millisecond)
+					}
 				}
 				want := func(count int) {
 					t.Helper()
-					if got := arrived.Load(); got != int64(count) {
-						t.Fatalf("the server has %d requests, want %d", got, count)
+					if got := arrived.Swap(0); got != int64(count) {
+						t.Fatalf("the server has got %d requests, want %d", got, count)
 					}
 				}
 
-				send(gatetest.Poison)
-				node.Server().SuspectAllRequests()
-				send(gatetest.Poison)
-				send(gatetest.Poison)
+				const other = `{"messages":[]}`
+				send(gatetest.Poison, other)
 				want(2)
-				send("{}") // it is no suspect
-				want(3 - queued)
+				node.Server().SuspectAllRequests()
+				send(gatetest.Poison, gatetest.Poison, other, "{}")
+				want(2) // the first, and the one that is not confined
 
 				wait.Elapse(3 * time.Second) // a turn does not pass in the server's queue
-				want(4 - 2*queued)
+				want(1 - queued)
 				queue.Store(0)
-				wait.Elapse(5 * time.Second)
-				want(4)
+				wait.Elapse(time.Minute)
+				want(queued) // the second copy waits for the end of the first
 			})
 		})
 	}
@@ -278,28 +289,7 @@ func TestCrashGuard_AServerThatRestartsAtOnce(t *testing.T) {
 			n.Server().Work() // as its health checks do
 		}
 		failed.Store(false)
-		p.send(t, entry, gatetest.Poison, http.StatusServiceUnavailable, "", 3)
-		p.restart()
-		p.send(t, entry, gatetest.Poison, http.StatusBadRequest, "request_crashes_server", 3)
-	})
-}
-
-// A node kills a server that gives wrong answers, whatever request it has then.
-func TestCrashGuard_ABrokenServerBlamesNoRequest(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		p := newCrashingPool(t, func(c *proxy.Config) {
-			c.Instances[0].Status = func() serverside.InstanceStatus {
-				return serverside.InstanceStatus{Suspicion: evidence.Suspicion{Wrong: "its answers are empty"}}
-			}
-		})
-		entry := p.witness(t, "w1")
-		for _, n := range p.nodes {
-			n.Server().Work() // as its health checks do
-		}
-		res, text := gatetest.Ask(t, entry, "POST", gatetest.ChatPath, gatetest.Poison, "X-Api-Key", "k1")
-		if res.StatusCode == http.StatusBadRequest || p.crashes.Load() < 2 {
-			t.Errorf("%d %s after %d exits", res.StatusCode, text, p.crashes.Load())
-		}
+		p.send(t, entry, gatetest.Poison, http.StatusServiceUnavailable, "", 2)
 	})
 }
 
@@ -373,7 +363,7 @@ func TestCrashGuard_WithoutBalancing(t *testing.T) {
 		for i := range 3 {
 			down.Clear() // the servers have restarted
 			res, text := gatetest.Ask(t, entry, "POST", gatetest.ChatPath, gatetest.Poison)
-			if crashes.Load() > 3 || (i == 2 && res.StatusCode != http.StatusBadRequest) {
+			if crashes.Load() > int64(3+i) || res.StatusCode < http.StatusInternalServerError {
 				t.Fatalf("request %d: %d %s after %d crashes", i, res.StatusCode, text, crashes.Load())
 			}
 			for _, n := range nodes {

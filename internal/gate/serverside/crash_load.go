@@ -99,7 +99,7 @@ func (l *load) noteCrash(now time.Time) {
 // a request turns out to have caused the crashes.
 func (l *load) limit(now time.Time, suspects *attempts.Suspects) int {
 	isOver := l.moved == 0 && !l.liftAt.IsZero() && now.After(l.liftAt)
-	if isOver || now.Sub(l.limitedAt) >= attempts.SuspectTTL || suspects.RefusedSince(l.limitedAt.Add(-crashGrace)) {
+	if isOver || now.Sub(l.limitedAt) >= attempts.SuspectTTL || suspects.FoundCauseSince(l.limitedAt.Add(-crashGrace)) {
 		l.limitedAt = time.Time{}
 		return 0
 	}

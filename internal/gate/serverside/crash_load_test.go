@@ -73,6 +73,6 @@ func TestLoad_TheLimitEnds(t *testing.T) {
 	withoutMoved.enter(back, false)
 	wantLimit(withoutMoved, back.Add(2*liftAfter), 0)
 
-	suspects.Put(attempts.SuspectRecord{Refused: true, Expires: back.Add(time.Minute)}, back)
+	suspects.Put(attempts.SuspectRecord{IsCause: true, Expires: back.Add(time.Minute)}, back)
 	wantLimit(&load{survived: 7, limitedAt: crash}, back, 0)
 }

@@ -10,14 +10,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/gate/attempts"
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/protocol"
 )
-
-// maxRecordWait is how long the record of a crash may delay a retry.
-const maxRecordWait = 250 * time.Millisecond
 
 // Ending tells the crash guard how the request has ended, if v is its last visit. A failure may
 // count as a crash, and a success erases the request's earlier crashes. It must precede End, which
@@ -43,8 +39,7 @@ func (v *Visit) Ending(outcome exchange.Outcome) {
 }
 
 // Lost handles a failed attempt. If the server turns out to be down, that counts as a crash for the
-// request. The gates at the group's other servers are told, and any other gate learns it from their
-// refusals. v may be nil.
+// request. The gates at the group's other servers are told. v may be nil.
 func (v *Visit) Lost() {
 	if v == nil || v.request.Digest == "" {
 		return
@@ -62,18 +57,13 @@ func (v *Visit) Lost() {
 
 	// Confirm the crash in the background, so that no retry waits for the health check.
 	server := v.server
-	recorded := make(chan struct{})
 	server.gate.crashChecks.Go(func() {
-		defer close(recorded)
 		knownToHaveFailed := cause != nil
 		if knownToHaveFailed || server.Down() {
 			server.limitLoad(crash)
 			v.recordCrash(crash)
 		}
 	})
-	if crash.Alone && crash.New { // it may be the cause, so its record must reach the next server first
-		_ = retry.SleepOrWake(context.Background(), maxRecordWait, recorded)
-	}
 }
 
 // Down reports whether the server fails a health check now. One that only blocks while it works does not.
@@ -103,11 +93,10 @@ func (v *Visit) partInCrash() (crash attempts.Crash, counts bool) {
 	state.graceUntil = now.Add(crashGrace)
 
 	return attempts.Crash{
-		Node:       v.server.gate.cfg.Node,
-		Alone:      v.isAlone(),
-		New:        v.hasJustBegun(now),
-		InTurn:     v.crash.endedInTurn || state.whoseTurn(now) == v,
-		Overloaded: state.load.wasOverloaded,
+		Node:        v.server.gate.cfg.Node,
+		New:         v.hasJustBegun(now),
+		StartedLast: v.crash.startedLast || state.latest == v,
+		Overloaded:  state.load.wasOverloaded,
 	}, true
 }
 
@@ -118,7 +107,7 @@ func (v *Visit) recordCrash(crash attempts.Crash) {
 	known := cfg.Suspects.Get(v.request.Digest, time.Now())
 	crashes := len(known.Nodes)
 	countedForEqualRequest := crashes > len(v.crash.earlier.Nodes) && known.Nodes[crashes-1] == cfg.Node
-	if known.Refused || countedForEqualRequest {
+	if countedForEqualRequest {
 		return
 	}
 

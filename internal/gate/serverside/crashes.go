@@ -4,26 +4,30 @@ package serverside
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/gate/attempts"
+	"github.com/hastate/hastate/internal/gate/protocol"
 )
 
-// Each crash of a server counts for all of its requests. One that was there for two is a suspect, and
-// suspects start one at a time. If the server then crashes in a suspect's turn, that one is the cause.
-// attempts.SuspectRecord has the rules for that.
+// Each crash of a server counts for all of its requests. One that was lost in two is confined to the
+// servers that it has crashed, until it succeeds. Confined requests start in turns, so that the next
+// crash shows which of them is the cause. attempts.SuspectRecord has the rules for that.
 
 const (
 	// crashGrace is how long after a lost attempt a server may be dead without health checks knowing
 	// it. A request that comes in that time is not counted.
 	crashGrace = 2 * time.Second
-	// streamTurn is how long a suspect's stream must flow to end its turn.
+	// restartGrace is how long after a crash a server's next start may still be due.
+	restartGrace = 35 * time.Second
+	// streamTurn is how long a stream must flow to end its turn.
 	streamTurn = 500 * time.Millisecond
-	// silentTurn is how long the turn of a suspect lasts that is not streamed, once it has a slot.
+	// silentTurn is how long the turn of a request lasts that is not streamed, once it has a slot.
 	silentTurn = 2 * time.Second
-	// maxTurn is how long a turn lasts if nothing shows that the suspect has started.
+	// maxTurn is how long a turn lasts if nothing shows that the request has started.
 	maxTurn = time.Minute
 	// maxTurnWait is after how long a request starts without waiting for turns.
 	maxTurnWait = 5 * time.Minute
@@ -35,32 +39,22 @@ const (
 type crashes struct {
 	// mu guards the fields below.
 	mu sync.Mutex
-	// unfinished counts the requests that have left the server without succeeding.
-	unfinished uint64
 	// graceUntil is the end of the latest crashGrace.
 	graceUntil time.Time
 	// wasDown is set if the health checks have found the server down since it last got a request.
 	wasDown bool
-	// isBroken is set while it is ejected for its answers. Its node may then kill it, and the requests
-	// that came meanwhile are not the cause.
-	isBroken bool
-	// inTurn is the suspect that has started last, until it has ended its turn. It may be nil.
-	inTurn *Visit
-	// startedAt is the earliest time at which that one can have left the server's queue.
-	startedAt time.Time
-	// showsQueue is set if the server reports its queue.
-	showsQueue bool
-	// waiting counts the suspects that wait for their turn.
-	waiting int
-	// full is set if the server has had a queue while they waited. Other requests then wait for their turns.
-	full bool
-	load load
+	// confined has the digests of the confined requests that it runs.
+	confined []string
+	// latest is the confined request that has started last, or nil.
+	latest *Visit
+	// turnEnds is when the next one may start.
+	turnEnds time.Time
+	load     load
 }
 
 // crashFacts is what a visit knows about its part in a crash.
 type crashFacts struct {
-	// counts is set if the server has got the request, and was not known to be broken or to have
-	// just crashed.
+	// counts is set if the server has got the request, and was not known to have just crashed.
 	counts bool
 	// earlier is the request's record at that time.
 	earlier attempts.SuspectRecord
@@ -68,89 +62,93 @@ type crashFacts struct {
 	startedAt time.Time
 	// running is set from then until the visit ends.
 	running bool
+	// startedLast is set if it was crashes.latest when it ended.
+	startedLast bool
 	// completed is set if the request has succeeded.
 	completed bool
 	// moved is exchange.Exchange.Moved at that time.
 	moved bool
-	// unfinishedBefore is crashes.unfinished at that time.
-	unfinishedBefore uint64
 	// firstOutput and lastOutput are when it had its first and its latest output, or zero.
 	firstOutput time.Time
 	lastOutput  time.Time
-	// endedInTurn is set if the visit has ended before its turn did.
-	endedInTurn bool
 }
 
-// awaitTurn returns when the server may get the request.
-func (v *Visit) awaitTurn(ctx context.Context) {
+// awaitTurn returns when the server may get the request, or a failure if another server must.
+func (v *Visit) awaitTurn(ctx context.Context) (failure *protocol.Failure) {
 	if v.request.Info.SkipsEngine || v.request.Length == 0 {
-		return
+		return nil
 	}
-	v.crash = crashFacts{earlier: v.request.Config.Suspects.Get(v.request.Digest, time.Now())}
-	if v.isSuspect() {
-		v.server.crashes.addWaiting(1)
-		defer v.server.crashes.addWaiting(-1)
+	isDecided := func() bool {
+		v.crash = crashFacts{earlier: v.request.Config.Suspects.Get(v.request.Digest, time.Now())}
+		failure = v.checkConfinement()
+		return failure != nil || v.tryStart()
 	}
-	if !v.tryStart() {
-		retry.PollFor(ctx, maxTurnWait, turnPoll, v.tryStart)
+	if !isDecided() {
+		retry.PollFor(ctx, maxTurnWait, turnPoll, isDecided)
 	}
+	return failure
 }
 
-func (v *Visit) isSuspect() bool { return v.crash.earlier.Level() != attempts.Clear }
+func (v *Visit) isConfined() bool { return v.crash.earlier.IsConfined() }
 
-func (c *crashes) addWaiting(change int) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.waiting += change
+// checkConfinement turns a request away that is confined to other servers, unless those are gone. It
+// also tells the client's gate if that is about to repeat the cause of a crash.
+func (v *Visit) checkConfinement() *protocol.Failure {
+	if !v.isConfined() {
+		return nil
+	}
+	cfg := v.request.Config
+	record := v.crash.earlier
+	isExpected := func(node string) bool {
+		return time.Since(record.CrashedAt()) < restartGrace || cfg.Cluster.Expects(v.server.Group, node)
+	}
+	servers := record.Servers()
+	hasChoice := v.placement != nil
+	belongsElsewhere := hasChoice && !slices.Contains(servers, cfg.Node) && slices.ContainsFunc(servers, isExpected)
+	if belongsElsewhere || (record.IsCause && v.request.Lost()) {
+		const reason = "the request waits for the model server that has crashed with it"
+		return protocol.Refuse(protocol.RefusedSuspect+record.Encode(time.Now()), reason)
+	}
+	return nil
 }
 
-// noteStatus records whether the server is down or broken, and has a queue. The suspect may be in that.
+// noteStatus records whether the server is down. A turn that is not streamed ends early
+// once the server's counters show that the request is not in its queue.
 func (c *crashes) noteStatus(status InstanceStatus) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
 	c.wasDown = c.wasDown || status.Failed
-	c.isBroken = status.Suspicion.Wrong != ""
-	c.showsQueue = status.Steps > 0 && !status.Coarse
-	if status.Queued > 0 && c.whoseTurn(now) != nil {
-		c.startedAt = now
-	}
-	c.full = c.full || (status.Queued > 0 && c.waiting > 0)
-}
 
-// whoseTurn returns the suspect whose turn it is, or nil. The caller holds mu.
-func (c *crashes) whoseTurn(now time.Time) *Visit {
-	length := maxTurn
-	if c.inTurn != nil && !c.inTurn.request.Info.Streams && c.showsQueue {
-		length = silentTurn
+	showsQueue := status.Steps > 0 && !status.Coarse
+	if !showsQueue || !now.Before(c.turnEnds) || c.latest.request.Info.Streams {
+		return
 	}
-	if now.Sub(c.startedAt) >= length {
-		c.inTurn = nil
+	if end := now.Add(silentTurn); status.Queued > 0 || end.Before(c.turnEnds) {
+		c.turnEnds = end
 	}
-	return c.inTurn
 }
 
 // tryStart reports whether the server may get the request now, and records it if so.
 func (v *Visit) tryStart() bool {
 	state := &v.server.crashes
-	if v.isSuspect() {
+	if v.isConfined() {
 		state.noteStatus(v.server.status())
 	}
 
 	state.mu.Lock()
 	defer state.mu.Unlock()
 	now := time.Now()
-	if state.waiting == 0 && state.whoseTurn(now) == nil {
-		state.full = false
+	if state.load.isFull(now, &v.request.Config.Suspects) {
+		return false
 	}
-	switch {
-	case state.load.isFull(now, &v.request.Config.Suspects):
-		return false
-	case v.isSuspect() && state.whoseTurn(now) == nil:
-		state.inTurn = v
-		state.startedAt = now
-	case v.isSuspect(), state.full:
-		return false
+	if v.isConfined() {
+		if now.Before(state.turnEnds) || slices.Contains(state.confined, v.request.Digest) {
+			return false
+		}
+		state.confined = append(state.confined, v.request.Digest)
+		state.latest = v
+		state.turnEnds = now.Add(maxTurn)
 	}
 
 	if state.wasDown { // this is the next process, however quickly it has started
@@ -161,23 +159,17 @@ func (v *Visit) tryStart() bool {
 	state.load.enter(now, v.crash.moved)
 	v.crash.startedAt = now
 	v.crash.running = true
-	v.crash.counts = now.After(state.graceUntil) && !state.isBroken
-	v.crash.unfinishedBefore = state.unfinished
+	v.crash.counts = now.After(state.graceUntil)
 	return true
 }
 
-// isAlone is attempts.Crash.Alone. Probes and requests that have succeeded meanwhile do not count. The
-// caller holds mu.
-func (v *Visit) isAlone() bool {
+// noteConfinedOutput ends the turn of a request whose output has flowed for a while.
+func (v *Visit) noteConfinedOutput() {
 	state := &v.server.crashes
-	failedSince := state.unfinished - v.crash.unfinishedBefore
-	return uint64(state.load.running)+failedSince == 1 // the visit itself is in one of them
-}
-
-// noteSuspectOutput ends the turn of a suspect whose output has flowed for a while.
-func (v *Visit) noteSuspectOutput() {
-	if v.outputTime() >= streamTurn {
-		v.endTurn()
+	state.mu.Lock()
+	defer state.mu.Unlock()
+	if state.latest == v && v.outputTime() >= streamTurn {
+		state.turnEnds = time.Time{}
 	}
 }
 
@@ -192,7 +184,7 @@ func (v *Visit) hasJustBegun(now time.Time) bool {
 	return now.Sub(v.crash.startedAt) < silentTurn
 }
 
-// leave takes the visit out of the server's load.
+// leave takes the visit out of the server's load, and ends its turn.
 func (v *Visit) leave() {
 	if !v.crash.running {
 		return
@@ -204,22 +196,15 @@ func (v *Visit) leave() {
 	now := time.Now()
 	state.load.leave(now, v.crash.moved)
 	if !v.crash.completed {
-		state.unfinished++
 		state.load.forgetPeaks(now)
 	}
-}
 
-// endTurn lets the next suspect start, and reports whether it was still the visit's turn.
-func (v *Visit) endTurn() bool {
-	if !v.isSuspect() {
-		return false
+	if v.isConfined() {
+		state.confined = slices.DeleteFunc(state.confined, func(id string) bool { return id == v.request.Digest })
 	}
-	state := &v.server.crashes
-	state.mu.Lock()
-	defer state.mu.Unlock()
-	if state.whoseTurn(time.Now()) != v {
-		return false
+	if state.latest == v {
+		state.latest = nil
+		state.turnEnds = time.Time{}
+		v.crash.startedLast = true
 	}
-	state.inTurn = nil
-	return true
 }

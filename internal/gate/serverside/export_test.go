@@ -22,7 +22,7 @@ func (s *Server) RenewCrashGrace() { s.setCrashGrace(time.Now().Add(crashGrace))
 // SuspectAllRequests records two crashes for each request that the server has.
 func (s *Server) SuspectAllRequests() {
 	table, now := &s.gate.cfg.Suspects, time.Now()
-	crash := attempts.Crash{Node: "a"}
+	crash := attempts.Crash{Node: s.gate.cfg.Node}
 	for _, attempt := range s.runningAttempts() {
 		table.Put(table.Get(attempt.Request.Digest, now).With(crash, now).With(crash, now), now)
 	}

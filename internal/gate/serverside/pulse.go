@@ -199,8 +199,8 @@ func (v *Visit) noteOutput() {
 		v.noteAnswered()
 	}
 	v.crash.lastOutput = time.Now()
-	if v.isSuspect() {
-		v.noteSuspectOutput()
+	if v.isConfined() {
+		v.noteConfinedOutput()
 	}
 	v.outputs = outputs
 	v.server.parts.Add(1)

@@ -111,7 +111,9 @@ func (v *Visit) Send(req *http.Request) (*http.Response, *protocol.Failure) {
 	const metricsTimeout = 5 * time.Second // bounds how long the check for an abort delays a response
 	gate := v.server.gate
 
-	v.awaitTurn(req.Context())
+	if failure := v.awaitTurn(req.Context()); failure != nil {
+		return nil, failure
+	}
 
 	// A streamed or large upload may outlast the lease.
 	longUpload := v.request.GRPC || req.ContentLength < 0 || req.ContentLength > buffer.SmallBody
@@ -229,13 +231,10 @@ func (v *Visit) countsForShare() bool {
 	return forClient && !request.Info.SkipsEngine && !appGateProbe
 }
 
-// End lets warming and the next suspect continue. v may be nil.
+// End lets warming and the next confined request continue. v may be nil.
 func (v *Visit) End() {
 	if v == nil {
 		return
-	}
-	if v.endTurn() {
-		v.crash.endedInTurn = true
 	}
 	v.leave()
 	if v.resumeWarming != nil {

@@ -107,7 +107,7 @@ var simulationMutants = []Mutant{
 		Name:    "crashes-one-more-server",
 		Faults:  withFaults,
 		Check:   "a request crashes more than three servers",
-		Changes: replace("internal/gate/attempts/suspects.go", "r.Refused || r.isProvenBy(crash)", "false"),
+		Changes: replace("internal/gate/attempts/suspects.go", "r.IsCause = true", ""),
 	},
 	{
 		Name:   "ignores-cancellation",
