@@ -74,6 +74,16 @@ func TestRestarts(t *testing.T) {
 	}
 }
 
+func TestRestarts_KeepDoublingInACrashLoop(t *testing.T) {
+	r := restarts{limit: DefaultCrashes, window: DefaultWindow}
+	for i, ms := range []int{500, 1000, 2000, 4000, 8000, 16000, 30000, 30000} {
+		wait, loop := r.ended(time.Now(), 1)
+		if wait != time.Duration(ms)*time.Millisecond || loop != (i+1 >= DefaultCrashes) {
+			t.Errorf("end %d: wait %v, %t", i, wait, loop)
+		}
+	}
+}
+
 func TestRun_ExitCode(t *testing.T) {
 	for script, want := range map[string]int{"exit 0": 0, "exit 7": 7, "kill -9 $$": 137, "exec /nosuch": 127} {
 		s := run(t, script, func(c *Config) { c.Once = true })

@@ -12,7 +12,7 @@ import (
 // The back-off between two starts.
 const (
 	firstWait = 500 * time.Millisecond
-	// LongestWait is also the wait in a crash loop.
+	// LongestWait is where the wait stops doubling.
 	LongestWait = 30 * time.Second
 )
 
@@ -21,7 +21,7 @@ type restarts struct {
 	// limit is how many ends within window are a crash loop.
 	limit  int
 	window time.Duration
-	// ends are those within the window, at most limit.
+	// ends are those within the window.
 	ends []time.Time
 }
 
@@ -31,10 +31,12 @@ type restarts struct {
 func (r *restarts) ended(now time.Time, random float64) (wait time.Duration, loop bool) {
 	r.ends = slices.DeleteFunc(r.ends, func(t time.Time) bool { return now.Sub(t) >= r.window })
 	r.ends = append(r.ends, now)
-	if len(r.ends) >= r.limit {
-		r.ends = r.ends[len(r.ends)-r.limit:]
-		return min(LongestWait, r.window), true
-	}
 	wait = retry.Delay(len(r.ends)-1, firstWait, LongestWait)
+	if len(r.ends) >= r.limit {
+		if r.limit < DefaultCrashes { // the user wants no quick restarts after that many
+			wait = LongestWait
+		}
+		return min(wait, r.window), true
+	}
 	return wait/2 + time.Duration(random*float64(wait/2)), false
 }
