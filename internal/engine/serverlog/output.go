@@ -3,6 +3,7 @@
 package serverlog
 
 import (
+	"cmp"
 	"regexp"
 	"slices"
 
@@ -25,6 +26,8 @@ var (
 	// an exception, a Go panic or signal, or a failure of a C program.
 	errorText = regexp.MustCompile(
 		`(?:\w(?:Error|Exception)|\berror(?: \w+)*|\bpanic|^SIG[A-Z]+): .*|(?:ASSERT\(|Assertion |out of memory).*`)
+	// rustPanic matches the line before the message of a panic in Rust.
+	rustPanic = regexp.MustCompile(`panicked at .*`)
 	// consequence matches vLLM's errors that only refer to an earlier one.
 	consequence = regexp.MustCompile(`root cause above|for the root cause`)
 )
@@ -36,11 +39,11 @@ func Excerpt(lines []string, last int) []string {
 	excerpt := slices.Clone(lines[next:])
 
 	seen := map[string]bool{"": true}
-	for _, line := range excerpt {
-		seen[errorText.FindString(line)] = true
+	for i := next; i < len(lines); i++ {
+		seen[errorIn(lines, i)] = true
 	}
 	for i, added := next-1, 0; i >= 0 && added < earlierErrors; i-- {
-		text := errorText.FindString(lines[i])
+		text := errorIn(lines, i)
 		if seen[text] || consequence.MatchString(text) {
 			continue
 		}
@@ -53,6 +56,14 @@ func Excerpt(lines []string, last int) []string {
 		added++
 	}
 	return excerpt
+}
+
+// errorIn returns the error that one of the lines reports, or "".
+func errorIn(lines []string, i int) string {
+	if i > 0 && rustPanic.MatchString(lines[i-1]) && lines[i] != gap {
+		return lines[i]
+	}
+	return cmp.Or(errorText.FindString(lines[i]), rustPanic.FindString(lines[i]))
 }
 
 // forgetOldOutput bounds the output in events, which has the oldest first.

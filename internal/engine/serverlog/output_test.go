@@ -21,6 +21,8 @@ func TestExcerpt(t *testing.T) {
 		"SIGABRT: abort|PC=1|rax|rbx":        "SIGABRT: abort|[...]|rax|rbx",
 		"ggml.c:7: GGML_ASSERT(n) failed|#0|#1|#2": "ggml.c:7: GGML_ASSERT(n) failed|[...]|#1|#2",
 
+		"a|thread 'main' panicked at x.rs:2:5:|no shard|0: f|1: g|2: h": "thread 'main' panicked at x.rs:2:5:|no shard|[...]|1: g|2: h",
+
 		"E error loading model: it is corrupted|failed|a|b": "E error loading model: it is corrupted|[...]|a|b",
 
 		"1 RuntimeError: x|2 RuntimeError: x|EngineDeadError: See above for the root cause.|a|b": "2 RuntimeError: x|[...]|a|b",

@@ -116,6 +116,8 @@ func (n *nodes) status(ctx context.Context) (*pb.StatusResponse, error) {
 	failure := hastate.ErrClosed
 	for range clients {
 		switch r := <-responses; {
+		case errors.Is(r.err, hastate.ErrNoLeader) && r.address == current: // a node needs none for its status
+			failure = errors.New(whyNoStatus(r.err))
 		case r.err != nil && r.address == current:
 			failure = fmt.Errorf("%s.\n%w", whyNoStatus(r.err), r.err)
 		case r.err != nil:

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hastate/hastate/internal/primary/spare"
 	"github.com/hastate/hastate/internal/status/condition"
+	"github.com/hastate/hastate/internal/status/problem"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -164,6 +165,9 @@ func NewPool(g *pb.Group, st *pb.StatusResponse) (p Pool) {
 				s.Status = "failing"
 			case s.Load.GetInPool(), id == state.Holder && state.Phase == Serving && !unusable:
 				s.Status = Serving
+				if failsRequests(st, s.Instance) {
+					s.Status = "failing"
+				}
 				p.Serving++
 			case id == state.Holder && state.Phase == Draining:
 				s.Status = Draining
@@ -174,6 +178,14 @@ func NewPool(g *pb.Group, st *pb.StatusResponse) (p Pool) {
 		}
 	}
 	return p
+}
+
+// failsRequests reports whether status has a problem about a server's errors, which retries may hide.
+func failsRequests(st *pb.StatusResponse, server *pb.Instance) bool {
+	return slices.ContainsFunc(st.GetProblemDetails(), func(p *pb.Problem) bool {
+		isAbout := p.GetGroup() == server.GetGroup() && p.GetNodeId() == server.GetNodeId()
+		return isAbout && problem.Code(p.GetCode()) == problem.ServerErrors
+	})
 }
 
 // isStoppedByDrain reports whether a member's server is down on purpose. The node of a server across

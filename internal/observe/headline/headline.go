@@ -109,7 +109,9 @@ func served(groups []*pb.GroupHeadline, st *pb.StatusResponse) (level, text stri
 		return Warning, describe.Count(problems, "problem")
 	case problems > 0:
 		return Warning, "Serving, with " + describe.Count(problems, "problem")
-	case len(inState(groups, Recovered)) > 0 || requestsOf("", st).failed.count > 0:
+	case len(inState(groups, Recovered)) > 0:
+		return Warning, "Serving, but requests for " + names(inState(groups, Recovered)) + " failed in the last minute"
+	case requestsOf("", st).failed.count > 0:
 		return Warning, "Serving, but requests failed in the last minute"
 	case warnsOfRefusals(st):
 		return Notice, "Serving, but some clients are refused"

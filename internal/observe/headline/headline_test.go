@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/hastate/hastate/internal/observe/describe"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -62,7 +63,9 @@ func TestOf_Requests(t *testing.T) {
 
 		"served//9/0 refused/limit/90/0":       "notice: Serving, but some clients are refused",
 		"served//50/0 refused/overload/5/0":    "warning: Some requests for chat are refused for overload",
-		"served//50/0 failed/cut/1/20":         "warning: Serving, but requests failed in the last minute",
+		"served//50/0 failed/cut/1/20":         "warning: Serving, but requests for chat failed in the last minute",
+		"served//13/0 failed/server/7/8":       "critical: Some requests for chat fail",
+		"served//13/0 failed/server/7/20":      "warning: Serving, but requests for chat failed",
 		"served//50/20 abandoned/timeout/20/0": "critical: Clients of chat are not served. 20 of the last minute's 70",
 		"served//50/20 failed/gate/10/0":       "critical: Clients of chat are not served",
 		"failed/server/2/0":                    "critical: Some requests for chat fail",
@@ -71,6 +74,16 @@ func TestOf_Requests(t *testing.T) {
 			"10 of the last minute's 30 requests failed with an error of the model server",
 	} {
 		expect(t, rows, fleet(true, rows), want)
+	}
+}
+
+func TestOf_AServerWhoseErrorsAreHidden(t *testing.T) {
+	st := fleet(true, "served//85/0")
+	st.ProblemDetails = []*pb.Problem{{Code: "server-errors", Group: "chat", NodeId: "n2"}}
+	expect(t, "with retries", st, "warning: Serving, with 1 problem")
+	pool := describe.NewPool(st.GetGroups()[0], st)
+	if pool.Serving != 2 || !pool.Servers[0].Healthy() || pool.Servers[1].Healthy() {
+		t.Errorf("the pool is %+v", pool)
 	}
 }
 

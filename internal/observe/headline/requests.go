@@ -96,10 +96,18 @@ func (r *requests) addGate(group string, gate *pb.GateTraffic, reportAge time.Du
 	}
 }
 
-// failsNow reports whether a request has just failed, or none has been served since one did.
+// failsNow reports whether a request has just failed, requests keep failing, or none has been served
+// since one did.
 func (r *requests) failsNow() bool {
 	servedSince := r.served.count > 0 && r.served.latest <= r.failed.latest
-	return r.failed.isCurrent() || len(r.failedFor) > 0 && !servedSince
+	return r.failed.isCurrent() || r.failsSteadily() || len(r.failedFor) > 0 && !servedSince
+}
+
+// failsSteadily reports whether a good part of few requests fails, and the next failure is not overdue.
+func (r *requests) failsSteadily() bool {
+	const share = 4
+	usualGap := time.Minute.Seconds() / float64(r.failed.count)
+	return r.failed.count > 1 && share*r.failed.count >= r.total && r.failed.latest.Seconds() < 1.5*usualGap
 }
 
 // timesOut reports whether many clients give up, while none is served.

@@ -56,6 +56,17 @@ func merge(records []*pb.GetTrendResponse) *pb.GetTrendResponse {
 		)
 	})
 	samples = slices.CompactFunc(samples, func(a, b *pb.TrendSample) bool { return slot(a) == slot(b) })
+
+	// A voter was only cut off if the others have seen the model served meanwhile.
+	lost = slices.DeleteFunc(lost, func(e *pb.ServerEvent) bool {
+		isDuring := func(s *pb.TrendSample) bool {
+			const margin = 5000 // in milliseconds: voters sample at nearly the same times
+			hasEnded := e.GetReturnedUnixMs() != 0 && s.GetUnixMs() > e.GetReturnedUnixMs()-margin
+			return s.GetUnixMs() > e.GetUnixMs()-margin && !hasEnded
+		}
+		first := slices.IndexFunc(samples, isDuring)
+		return e.GetReason() == lostWithQuorum && first >= 0 && samples[first].GetServing() > 0
+	})
 	return bounded(samples, serverlog.MergeLost(lost))
 }
 

@@ -31,6 +31,12 @@ const (
 	maxGroups = 128
 )
 
+// The reasons for a lost server. A voter that sees no quorum may be the one that is cut off.
+const (
+	lostAlone      = "its node does not respond"
+	lostWithQuorum = "its node does not respond, and the quorum is lost"
+)
+
 // Record is what one voter remembers. Its zero value is empty, and it is safe for concurrent use.
 type Record struct {
 	mu sync.Mutex
@@ -65,8 +71,10 @@ func (r *Record) add(st *pb.StatusResponse, now time.Time, inherit func(group st
 	isComplete := responding >= r.responding
 	r.responding = responding
 	r.mu.Unlock()
-	// Otherwise, this node may be the one that is cut off.
-	seesQuorum := st.GetLeaderId() != "" && 2*st.GetQuorum().GetReachable() > st.GetQuorum().GetVoters()
+	reason := lostWithQuorum
+	if st.GetLeaderId() != "" && 2*st.GetQuorum().GetReachable() > st.GetQuorum().GetVoters() {
+		reason = lostAlone
+	}
 
 	groups := map[string]*pb.GetTrendResponse{}
 	for _, g := range st.GetGroups()[:min(len(st.GetGroups()), maxGroups)] {
@@ -81,11 +89,7 @@ func (r *Record) add(st *pb.StatusResponse, now time.Time, inherit func(group st
 			sample.Responding = responding
 			samples = append(slices.Clone(samples), sample)
 		}
-		lost := past.GetLostServers()
-		if seesQuorum {
-			lost = updateLost(lost, pool, now)
-		}
-		groups[g.GetName()] = bounded(samples, lost)
+		groups[g.GetName()] = bounded(samples, updateLost(past.GetLostServers(), pool, reason, now))
 	}
 
 	// The status has the earliest start that any voter knows, this one included.
@@ -148,7 +152,7 @@ func sampleOf(g *pb.Group, pool describe.Pool, st *pb.StatusResponse, now time.T
 
 // updateLost returns events with one more for each server whose node has become unreachable, and
 // with the return of those that are back in service.
-func updateLost(events []*pb.ServerEvent, pool describe.Pool, now time.Time) []*pb.ServerEvent {
+func updateLost(events []*pb.ServerEvent, pool describe.Pool, reason string, now time.Time) []*pb.ServerEvent {
 	events = slices.Clone(events)
 	for _, server := range pool.Servers {
 		open := slices.IndexFunc(events, func(e *pb.ServerEvent) bool {
@@ -161,7 +165,7 @@ func updateLost(events []*pb.ServerEvent, pool describe.Pool, now time.Time) []*
 				NodeId: server.GetNodeId(),
 				UnixMs: now.UnixMilli(),
 				Kind:   serverlog.Unreachable,
-				Reason: "its node does not respond",
+				Reason: reason,
 			})
 		case open >= 0 && server.Healthy():
 			events[open] = proto.CloneOf(events[open])

@@ -78,3 +78,21 @@ func TestMerge_PrefersTheVoterThatSawMore(t *testing.T) {
 		}
 	}
 }
+
+func TestMerge_KeepsAServerThatWasLostWithTheQuorum(t *testing.T) {
+	st := &pb.StatusResponse{
+		Groups:    []*pb.Group{{Name: "chat"}},
+		Members:   []*pb.Member{{NodeId: "n1", Address: "n1:1"}},
+		Instances: []*pb.Instance{{NodeId: "n1", Group: "chat"}},
+	}
+	var witness Record
+	witness.add(st, time.UnixMilli(15_000), func(string) *pb.GetTrendResponse { return nil })
+	if got := merge([]*pb.GetTrendResponse{witness.Group("chat")}).GetLostServers(); len(got) != 1 {
+		t.Errorf("got %v", got)
+	}
+
+	others := &pb.GetTrendResponse{Samples: []*pb.TrendSample{{UnixMs: 15_000, Responding: 2, Serving: 1}}}
+	if got := merge([]*pb.GetTrendResponse{witness.Group("chat"), others}).GetLostServers(); len(got) > 0 {
+		t.Errorf("the witness was only cut off: %v", got)
+	}
+}
