@@ -142,7 +142,7 @@ func TestOf_Cluster(t *testing.T) {
 					"chat": {Requests: &pb.RequestCounts{ServerErrors: 1}},
 				}
 			},
-			"warning: Serving, but requests failed", "warning: Serving, but requests failed",
+			"warning: Serving, but requests for chat failed", "warning: Serving, but requests for chat failed",
 		},
 	} {
 		for balanced, want := range map[bool]string{true: c.balanced, false: c.single} {
