@@ -247,8 +247,8 @@ var processSettings = []Setting{
 		Key:     "child.crashes",
 		Flag:    "child-crashes",
 		Default: child.DefaultCrashes,
-		Help: "Number of exits within --child-window that is a crash loop. Each restart then waits " +
-			"30s, or until hanode gets SIGUSR1.",
+		Help: "Number of exits within --child-window that is a crash loop. The wait for a restart doubles " +
+			"up to 30s, or lasts until hanode gets SIGUSR1.",
 		Details: "Signal only hanode, because the signal would kill the server: kill -USR1 $(systemctl " +
 			"show -p MainPID --value UNIT)",
 	},
