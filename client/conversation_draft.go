@@ -101,6 +101,7 @@ func (d *draft) clear(at *int) error {
 	if err := d.require(at); err != nil {
 		return err
 	}
+	d.pinned = d.pinned || !d.replaced // a summary that follows lacks what a faster writer adds
 	d.items = nil
 	d.changed = true
 	d.replaced = true

@@ -237,5 +237,15 @@ func TestTransaction(t *testing.T) {
 		if left := len(storedSessions(t, s)); left != 2 {
 			t.Errorf("%d sessions are left", left)
 		}
+
+		// A summary does not overwrite a newer item.
+		ctx, transaction = s.Begin(outside)
+		ok(nil, chat.Clear(ctx))
+		ok(chat.Append(ctx, []byte("summary")))
+		ok(chat.Append(outside, one))
+		if err := transaction.Commit(ctx); !errors.Is(err, hastate.ErrConflict) {
+			t.Errorf("got %v", err)
+		}
+		wantItems(t, chat, one, two, one)
 	})
 }

@@ -129,6 +129,17 @@ def test_an_edit_does_not_overwrite_a_newer_turn(fleet, hold):
     assert items(fleet, "edited") == ["one", "REPLY", "two", "reply"]
 
 
+@pytest.mark.parametrize("clear", [False, True])
+def test_a_summary_does_not_overwrite_a_newer_turn(fleet, hold, clear):
+    chat = f"summarized{clear}"
+    post(fleet, f"/turns/{chat}", text="one")
+    assert post(fleet, f"/turns/{chat}/summarize", clear=clear).status == 200
+    summary, _ = held(fleet, hold, f"/turns/{chat}/summarize", clear=clear)
+    post(fleet, f"/turns/{chat}", text="two")
+    hold.unlink()
+    assert (summary.result().status, items(fleet, chat)) == (409, ["one+reply", "two", "reply"])
+
+
 def test_the_primary_dies_in_the_middle(fleet, hold, tmp_path):
     holds = [hold, tmp_path / "plain", tmp_path / "stream"]
     for path in holds:
@@ -163,7 +174,7 @@ def test_replace(fleet, size):
     assert sessions.get("conv/chat") is None
 
 
-@pytest.mark.parametrize("disturbance", ["none", "crash", "newer item"])
+@pytest.mark.parametrize("disturbance", ["none", "crash", "newer item", "slow model"])
 def test_compaction_loses_nothing(fleet, disturbance):
     agents = pytest.importorskip("agents", reason="the oldest environment has no extras")
     sessions, summary = fleet.shared.sessions("compaction"), {"type": "compaction", "encrypted_content": "summary"}
@@ -178,6 +189,8 @@ def test_compaction_loses_nothing(fleet, disturbance):
                 fleet.background.submit(asyncio.run, plain.add_items(newer)).result()
 
     async def compact(**_):
+        if disturbance == "slow model":
+            await plain.add_items(newer)
         return types.SimpleNamespace(output=[summary], usage=None)
 
     async def run():
@@ -190,5 +203,10 @@ def test_compaction_loses_nothing(fleet, disturbance):
         return isinstance(error, RuntimeError | hastate.Conflict), await plain.get_items()
 
     plain = hastate.AgentSession(sessions, disturbance)
-    expected = {"none": (False, [summary]), "crash": (True, old), "newer item": (True, old + newer)}
+    expected = {
+        "none": (False, [summary]),
+        "crash": (True, old),
+        "newer item": (True, old + newer),
+        "slow model": (False, old + newer),  # the SDK notices that itself, and drops the summary
+    }
     assert asyncio.run(run()) == expected[disturbance]

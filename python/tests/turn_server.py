@@ -50,6 +50,17 @@ async def edit(chat: str, hold: str = ""):
     await conversation(chat).append(popped.upper())
 
 
+@app.post("/turns/{chat}/summarize")
+async def summarize(chat: str, clear: bool, hold: str = ""):
+    summary = b"+".join(await conversation(chat).items())
+    await think(hold)
+    if clear:
+        await conversation(chat).clear()
+        await conversation(chat).append(summary)
+    else:
+        await conversation(chat).replace(summary)
+
+
 @app.post("/turns/{chat}/stream")
 async def stream(chat: str, hold: str = ""):
     async def events():

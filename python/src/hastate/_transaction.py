@@ -128,7 +128,7 @@ class Draft:
 
     def replace(self, items: Sequence[bytes], at: int | None = None) -> int:
         check_size("conversation.append_bytes", stored_size(items), MAX_APPEND_BYTES)
-        self.require(at)
+        self.require(self.length if at is None else at)  # a summary lacks what a faster writer adds
         self.items = list(items)
         self.changed = self.replaced = True
         return self.length
