@@ -202,7 +202,7 @@ def test_compaction_loses_nothing(fleet, disturbance):
         (error,) = await asyncio.gather(session.run_compaction({"force": True}), return_exceptions=True)
         return isinstance(error, RuntimeError | hastate.Conflict), await plain.get_items()
 
-    plain = hastate.AgentSession(sessions, disturbance)
+    plain = hastate.AgentSession(sessions, disturbance, ttl=3600, labels={"user": "1"})
     expected = {
         "none": (False, [summary]),
         "crash": (True, old),
@@ -210,3 +210,5 @@ def test_compaction_loses_nothing(fleet, disturbance):
         "slow model": (False, old + newer),  # the SDK notices that itself, and drops the summary
     }
     assert asyncio.run(run()) == expected[disturbance]
+    head = sessions.get(f"conv/{disturbance}")
+    assert (head.ttl, head.labels) == (3600, {"user": "1"})

@@ -10,6 +10,7 @@ from typing import Any
 from ._arguments import ID, Duration
 from ._conversation import AsyncConversation
 from ._sessions import SessionOperations
+from ._steps import awaitable
 from ._transaction import atomically
 
 
@@ -58,4 +59,5 @@ class AgentSession:
             await self._conversation.append(at=self._length)  # fails if an item was added that the summary lacks
             await self.clear_session()  # a subclass may have overridden these two, as to encrypt the items
             await self.add_items(items)
+            await awaitable(self._conversation._keep_options)()  # a purge must find the summary
         return True

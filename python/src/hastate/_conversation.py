@@ -31,6 +31,11 @@ def _clear_draft(draft: Draft, _deadline: float) -> Steps[None]:
     return done(None)
 
 
+def _keep_draft_options(draft: Draft, _deadline: float) -> Steps[None]:
+    draft.cleared = False
+    return done(None)
+
+
 class _ConversationOperations:
     def __init__(
         self,
@@ -109,6 +114,10 @@ class _ConversationOperations:
     def _clear(self, *, timeout: Duration | None = None) -> Steps[None]:
         """Deletes the conversation."""
         return self._run(Attempt.clear, _clear_draft, timeout)
+
+    def _keep_options(self) -> Steps[None]:
+        """Keeps the stored TTL and labels, although the current transaction has cleared the conversation."""
+        return self._draft(_keep_draft_options, deadline_in(None, self._sessions._timeout))
 
 
 class Conversation(_ConversationOperations):
