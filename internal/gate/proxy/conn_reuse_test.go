@@ -99,6 +99,18 @@ func TestReuse_NotAfterStreamWithKeepAlive(t *testing.T) {
 	})
 }
 
+// uvicorn closes its connection after the 500 for an exception, without saying so.
+func TestReuse_NotAfterAnException(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const exception = "HTTP/1.1 500 Internal Server Error\r\nContent-Length: 6\r\n\r\nraised"
+		v := gatetest.Visit(t, gatetest.NewCanned(t, exception, gatetest.HangUp).BehindGate(t))
+		for range 3 {
+			v.Send(gatetest.RawRequest("POST", "/", "x"))
+			v.Receives("POST", "raised")
+		}
+	})
+}
+
 // What a server sends beyond an answer is not the answer to the next client, not even if that asks
 // before the transport has seen it.
 func TestSurplus(t *testing.T) {

@@ -78,8 +78,11 @@ func (c *http1Conn) Close() error {
 
 // closesAfter reports whether a connection must not be reused although the response allows it.
 // llama-server announces Keep-Alive and closes after every stream; a POST sent just then would be
-// lost.
+// lost. uvicorn does that after the 500 for an exception.
 func closesAfter(res *http.Response) bool {
+	if res.StatusCode == http.StatusInternalServerError {
+		return true
+	}
 	return res.Header["Keep-Alive"] != nil && dialect.SSE.Frames(res)
 }
 
