@@ -10,6 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from cluster import PATIENCE, ROOT, Cluster, wait_for
+from starlette.middleware.base import BaseHTTPMiddleware
+from starlette.middleware.gzip import GZipMiddleware
 
 import hastate
 from hastate._turns import Turns
@@ -77,6 +79,14 @@ def test_patterns():
     for bad in ["/chats", "POST /chats", "post:/chats", "POST:/chats/{id}", "POST:/a*", "POST:/**/a"]:
         with pytest.raises(hastate.InvalidArgument, match="must look like"):
             Turns(None, [bad])
+
+
+def test_middleware_that_hides_a_failed_stream_is_refused():
+    hiding = GZipMiddleware(BaseHTTPMiddleware(None))
+    with pytest.raises(hastate.InvalidArgument, match="add PrimaryMiddleware before"):
+        Turns(hiding, ["POST:/chats/*"])
+    Turns(hiding, [])
+    Turns(GZipMiddleware(None), ["POST:/chats/*"])
 
 
 @pytest.mark.parametrize("size", [0, 100_000])

@@ -53,6 +53,17 @@ def _compile(pattern: str) -> str:
     return re.escape(pattern).replace(r"/\*\*", "/.*").replace(r"\*", "[^/]*")
 
 
+def _refuse_hidden_failures(app: object) -> None:
+    """Starlette's BaseHTTPMiddleware ends a stream that has failed like a whole one, which would be committed."""
+    for _ in range(100):  # more than any chain of middleware
+        if any(base.__name__ == "BaseHTTPMiddleware" for base in type(app).__mro__):
+            raise InvalidArgument(
+                'with turns, add PrimaryMiddleware before any BaseHTTPMiddleware or @app.middleware("http"), '
+                "which would hide the failure of a stream from it"
+            )
+        app = getattr(app, "app", None)
+
+
 @dataclass
 class Response:
     status: int = 0
@@ -155,6 +166,8 @@ class Turns:
 
     def __init__(self, app: Application, patterns: Iterable[str]) -> None:
         self.patterns = [patterns] if isinstance(patterns, str) else list(patterns)
+        if self.patterns:
+            _refuse_hidden_failures(app)
         self._app = app
         self._matcher = re.compile("|".join(map(_compile, self.patterns)), re.DOTALL)
         self._running: dict[str, _Running] = {}
