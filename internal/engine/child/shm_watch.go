@@ -62,6 +62,8 @@ type shmFile struct {
 	due bool
 	// closed is set once a process has closed it, and has unmapped it.
 	closed bool
+	// shared is set once another process was seen with it, before it was known to be the server's.
+	shared bool
 	// created is set once it is certain that the server has created it.
 	created bool
 	// isOpen is set if the server had it open at the latest scan, but not mapped for writing.
@@ -232,7 +234,7 @@ func (w *shmWatcher) dueFiles() (due []*shmFile) {
 		stat, isOwn := statOwnFile(filepath.Join(w.dir, name))
 		switch {
 		case stat.Ino == 0: // the next event says whether it was renamed or deleted
-		case !isOwn, !file.created && file.closed, file.created && file.inode != stat.Ino:
+		case !isOwn, !file.created && (file.closed || file.shared), file.created && file.inode != stat.Ino:
 			w.forget(name)
 		default:
 			file.inode = stat.Ino
@@ -271,7 +273,7 @@ func (w *shmWatcher) claim(files []*shmFile, processes []int) (unmapped []*shmFi
 	var candidates []*shmFile
 	for _, file := range files {
 		_, isUsed := used[file.inode]
-		if isUsed && !file.created && !file.closed {
+		if isUsed && !file.created && !file.closed && !file.shared {
 			candidates = append(candidates, file)
 		}
 	}
@@ -301,11 +303,11 @@ func (w *shmWatcher) confirmCreator(files []*shmFile, processes []int) error {
 	if len(files) == 0 {
 		return nil
 	}
-	own := append(descendants(), processes...)
 	all, err := procfs.AllProcs()
 	if err != nil {
 		return err
 	}
+	own := append(descendants(), processes...) // afterward, or a new one would count as another's
 	var others []int
 	for _, p := range all {
 		if !slices.Contains(own, p.PID) {
@@ -318,10 +320,10 @@ func (w *shmWatcher) confirmCreator(files []*shmFile, processes []int) error {
 	stillUsed := w.usedBy(processes)
 	w.readEvents()
 	for _, file := range files {
-		_, isShared := usedByOthers[file.inode]
+		_, file.shared = usedByOthers[file.inode]
 		_, isStillUsed := stillUsed[file.inode]
 		closedByAnother := file.closed && isStillUsed
-		file.created = !isShared && !closedByAnother
+		file.created = !file.shared && !closedByAnother
 	}
 	return nil
 }
