@@ -59,6 +59,7 @@ func TestImports(t *testing.T) {
 		ours + "/internal/base/clock":      true,
 		ours + "/internal/base/retry":      true,
 		ours + "/internal/base/sockets":    true,
+		ours + "/internal/base/tasks":      true,
 		ours + "/proto/hastate/v1":         true,
 	}
 	for pkg := range strings.FieldsSeq(string(out)) {

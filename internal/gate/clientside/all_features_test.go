@@ -20,7 +20,7 @@ func TestAllFeatures(t *testing.T) {
 		TestRetry_RefusedConnection,
 		TestHold_UntilSomebodyServes,
 		TestFallback_StandbyServesWhileThePrimaryRefusesConnections,
-		TestFallback_ARequestThatCrashesServersIsRefused,
+		TestFallback_ARequestThatCrashesServersEnds,
 		TestFallback_AStreamResumesOnAStandby,
 		TestFallback_AfterTheURLFailsTheRequestWaitsForAPrimary,
 		TestBalance_LeavesAHungHost,

@@ -188,7 +188,7 @@ func TestFallback_ARequestLeavesAHungStandby(t *testing.T) {
 	})
 }
 
-func TestFallback_ARequestThatCrashesServersIsRefused(t *testing.T) {
+func TestFallback_ARequestThatCrashesServersEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var calls atomic.Int64
 		crash := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
@@ -205,7 +205,7 @@ func TestFallback_ARequestThatCrashesServersIsRefused(t *testing.T) {
 		w.Serve(n1, 7)
 		w.SetStandbys("n2", "n3")
 		res, text := gatetest.Ask(t, n1, "POST", gatetest.ChatPath, "{}")
-		if res.StatusCode != http.StatusBadRequest || calls.Load() != 3 {
+		if res.StatusCode != http.StatusBadGateway || calls.Load() != 3 {
 			t.Errorf("%s after %d servers: %s", res.Status, calls.Load(), text)
 		}
 	})

@@ -164,10 +164,7 @@ func NewPool(g *pb.Group, st *pb.StatusResponse) (p Pool) {
 			case id == state.Holder && st.GetFailingPrimaries()[g.GetName()] != "":
 				s.Status = "failing"
 			case s.Load.GetInPool(), id == state.Holder && state.Phase == Serving && !unusable:
-				s.Status = Serving
-				if failsRequests(st, s.Instance) {
-					s.Status = "failing"
-				}
+				s.Status = statusInPool(st, s.Instance)
 				p.Serving++
 			case id == state.Holder && state.Phase == Draining:
 				s.Status = Draining
@@ -178,6 +175,14 @@ func NewPool(g *pb.Group, st *pb.StatusResponse) (p Pool) {
 		}
 	}
 	return p
+}
+
+// statusInPool returns the status of a server that gets requests.
+func statusInPool(st *pb.StatusResponse, server *pb.Instance) string {
+	if failsRequests(st, server) {
+		return "failing"
+	}
+	return Serving
 }
 
 // failsRequests reports whether status has a problem about a server's errors, which retries may hide.

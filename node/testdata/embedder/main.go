@@ -48,6 +48,7 @@ func run(dir string) error {
 		BootstrapExpect: 1, Join: []string{}, Replica: false, FleetRevision: nil, DeadVoterTimeout: time.Hour, LogStore: node.LogStoreBolt, Profile: election.Lan,
 		Problems:       func() []string { return nil },
 		ProblemDetails: func() []*pb.Problem { return nil },
+		Warnings:       func() []string { return nil },
 		Snapshot:       node.SnapshotPolicy{Interval: time.Minute, Threshold: 100, Trailing: 100, LogBytes: 64 << 20},
 		ServerTLS:      cert.Mutual(), ClientTLS: cert.Mutual(), AllowPlaintext: false, Certificates: []*node.Certificate{cert},
 		Backup:  node.BackupConfig{To: filepath.Join(dir, "backups"), Every: "1h", Keep: 3, MaxAge: time.Hour, Timeout: time.Minute, Recipients: nil},

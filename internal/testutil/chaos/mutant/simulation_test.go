@@ -13,7 +13,7 @@ const clientSide = "internal/gate/clientside/"
 // sendCopies changes the gate so that it sends more copies of the attempts that meet a condition.
 func sendCopies(count, condition string) []Change {
 	return []Change{
-		{File: clientSide + "attempt.go", Old: `"context"`, New: `"context"; "io"`},
+		{File: clientSide + "attempt.go", Old: `"context"`, New: `"context"; "io"; "strings"`},
 		{File: clientSide + "attempt.go", Old: "g.parseAhead(call)", New: `
 			if dest.local == nil && req.Body != nil && ` + condition + ` {
 				body, _ := io.ReadAll(req.Body)

@@ -58,7 +58,7 @@ var gateMutants = []Mutant{
 		Faults:    "crash-engine",
 		Limit:     time.Minute,
 		How:       "A request that has no output yet fails although two servers are healthy.",
-		UnitTest:  "./internal/gate/serverside TestCrashGuard_RefusesARequestThatRanAloneAtAnyGate",
+		UnitTest:  "./internal/gate/serverside TestCrashGuard_ConfinesARequestAtAnyGate",
 	},
 	{
 		Name: "tool-call-not-buffered",
