@@ -88,13 +88,20 @@ func TestHactlCrashOutput_OnlyForOperators(t *testing.T) {
 	}, object{"PROMPT": planted})
 	host := f.hosts[0]
 	server := host + "-" + realModel + "-1"
+	certs := t.TempDir() // the directory of a running fleet gets no new keys
+	cert := func(name string) string { return filepath.Join(certs, name) }
 	file := func(name string) string { return filepath.Join(f.dir, name) }
+	for _, name := range []string{"ca.pem", "ca.key", "admin.pem", "admin.key"} {
+		if err := os.WriteFile(cert(name), []byte(read(t, file(name))), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
 	as := func(role string, args ...string) []string {
 		return append(args, "--endpoints", host+":7001",
-			"--tls-ca", file("ca.pem"), "--tls-cert", file(role+".pem"), "--tls-key", file(role+".key"))
+			"--tls-ca", cert("ca.pem"), "--tls-cert", cert(role+".pem"), "--tls-key", cert(role+".key"))
 	}
 	for _, role := range []string{"operator", "reader", "app"} {
-		f.awaitOutput(t, role, "cert", "issue", role, "--role", role, "--dir", f.dir)
+		f.awaitOutput(t, role, "cert", "issue", role, "--role", role, "--dir", certs)
 	}
 	watch := start(t, proc.Spec{Name: "watch", Path: hactlPath, Args: as("app", "watch", "-o", "json"), Env: f.env})
 
@@ -107,8 +114,8 @@ func TestHactlCrashOutput_OnlyForOperators(t *testing.T) {
 
 	// Operators and admins get the lines, as text.
 	api := func(role, path string) string {
-		return runProgram(t, nil, "curl", "-sS", "--noproxy", "*", "--cacert", file("ca.pem"),
-			"--cert", file(role+".pem"), "--key", file(role+".key"), "https://"+host+":7201/v1/"+path).stdout
+		return runProgram(t, nil, "curl", "-sS", "--noproxy", "*", "--cacert", cert("ca.pem"),
+			"--cert", cert(role+".pem"), "--key", cert(role+".key"), "https://"+host+":7201/v1/"+path).stdout
 	}
 	paths := []string{"status?ask_others=true&with_output=true", "groups/" + realModel + "/history?with_output=true"}
 	for _, role := range []string{"admin", "operator"} {

@@ -3,7 +3,7 @@
 // Its addresses are fixed, so the tests run one at a time, in a network namespace.
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdirSync, mkdtempSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
+import { copyFileSync, mkdirSync, mkdtempSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
@@ -102,9 +102,14 @@ export class Fleet {
 
   /** Returns the flags with which hactl asks only the node of one host, in a role. */
   async flags(host, role = "admin") {
-    if (role !== "admin") await this.hactl("cert", "issue", role, "--role", role, "--dir", "fleet");
+    let dir = "fleet";
+    if (role !== "admin") {
+      dir = mkdtempSync(join(this.dir, "certs-")); // the directory of a running fleet gets no new keys
+      for (const name of ["ca.pem", "ca.key"]) copyFileSync(join(this.dir, "fleet", name), join(dir, name));
+      await this.hactl("cert", "issue", role, "--role", role, "--dir", dir);
+    }
     const { address } = (await this.status()).members.find((member) => member.node_id === host);
-    return ["--endpoints", address, "--tls-ca", "fleet/ca.pem", "--tls-cert", `fleet/${role}.pem`, "--tls-key", `fleet/${role}.key`];
+    return ["--endpoints", address, "--tls-ca", "fleet/ca.pem", "--tls-cert", `${dir}/${role}.pem`, "--tls-key", `${dir}/${role}.key`];
   }
 
   /** Opens a dashboard. page.see waits for an element with a text. */
