@@ -146,11 +146,11 @@ const (
 type Suspicion struct {
 	// Doubtful is set if new requests are better off at another server. That needs no proof.
 	Doubtful bool
-	// Stuck is how long the server, or one of its engines, has made no progress. It is 0 unless the
-	// server is ejected for that.
+	// Stuck is how long the server, or one of its engines, has made no progress. It is 0 unless its
+	// requests are to be hedged for that.
 	Stuck time.Duration
-	// OnlyStreams is set if that is too short for more than hedging the streams that have had tokens.
-	OnlyStreams bool
+	// Brief is set if that is too short to eject the server.
+	Brief bool
 	// LongestAnswered is the longest wait that has ever ended well on this model.
 	LongestAnswered time.Duration
 	// PartlyIdle is set if one of its engines has no requests while another has a queue. That

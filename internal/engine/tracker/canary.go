@@ -109,7 +109,9 @@ func (t *Tracker) stallNeedsCanary() bool {
 		return restartIsNear || (t.stall.ejected && !t.work.Busy)
 	}
 	// Counters that stand may only mean that the requests wait for something else, such as a grammar.
-	return restartIsNear || t.stall.ejected || t.countsSteps()
+	limit, isKnown := t.pauseLimit()
+	hedgeIsNear := isKnown && t.stall.length() >= limit/2
+	return restartIsNear || t.stall.ejected || t.countsSteps() || hedgeIsNear
 }
 
 // canaryIsDue reports whether nothing has succeeded for the canary interval, and a canary would not

@@ -218,7 +218,7 @@ func (t *Tracker) suspicion() evidence.Suspicion {
 	}
 	suspicion := evidence.Suspicion{
 		Doubtful:   t.isDoubtful(),
-		Stuck:      t.streamsHaveStopped(),
+		Stuck:      t.briefStall(),
 		Slowdown:   t.slowdown(),
 		PartlyIdle: t.counters.latest.Queued > 0 && t.hasIdleEngine(),
 		Slowed:     t.fault.code == condition.Slow,
@@ -233,7 +233,7 @@ func (t *Tracker) suspicion() evidence.Suspicion {
 	if t.stalled() {
 		stall = t.stall
 	}
-	suspicion.OnlyStreams = suspicion.Stuck > 0 && !stall.ejected
+	suspicion.Brief = suspicion.Stuck > 0 && !stall.ejected
 	if stall.ejected {
 		suspicion.Stuck = t.now - stall.since
 		suspicion.ShouldYield = t.work.ShouldYield && !t.mayRunJob()

@@ -71,8 +71,8 @@ type process struct {
 	progressAt time.Duration
 	// succeededAt is when a client last got output, or a canary passed.
 	succeededAt time.Duration
-	// streamsPaused is for how long streams have waited since progressAt, at an engine with counters.
-	streamsPaused time.Duration
+	// paused is for how long requests have waited since progressAt, at an engine with counters.
+	paused time.Duration
 
 	probes   probes
 	counters counters
@@ -133,8 +133,8 @@ func servesRequests(state pb.InstanceState) bool {
 // noteProgress records that the engine works, which ends a stall.
 func (t *Tracker) noteProgress() {
 	t.learnPatience(t.stall)
-	t.learnPause(t.streamsPaused)
-	t.streamsPaused = 0
+	t.learnPause(t.paused)
+	t.paused = 0
 	t.stall = stall{}
 	t.progressAt = t.now
 	t.canary.missed = 0

@@ -62,9 +62,9 @@ type Report struct {
 	Doubtful bool `json:"doubtful,omitempty"`
 	// LongestAnswered is the longest wait that has ever ended well on its model, or 0.
 	LongestAnswered time.Duration `json:"longest_answered_ns,omitempty"`
-	// OnlyStreams is set if the requests without output stay with the stalled server.
-	OnlyStreams bool `json:"only_streams,omitempty"`
-	// Causes are the requests that stay with the stalled server.
+	// LargestAnswered is the size of the largest request that it has answered without a stall.
+	LargestAnswered int64 `json:"largest_answered,omitempty"`
+	// Causes are the requests that the stalled server may be working on.
 	Causes Causes `json:"causes,omitempty"`
 	// Wrong is set if the server is ejected for its errors, its answers or its speed.
 	Wrong bool `json:"wrong,omitempty"`
@@ -108,7 +108,6 @@ func (r Report) ChangedFrom(old Report) bool {
 		r.StoresNothing != old.StoresNothing ||
 		r.Doubtful != old.Doubtful ||
 		r.Stalled != old.Stalled ||
-		r.OnlyStreams != old.OnlyStreams ||
 		r.Wrong != old.Wrong ||
 		r.Offer != old.Offer ||
 		r.Window > old.Window+old.Window/4+1

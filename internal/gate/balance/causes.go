@@ -20,6 +20,13 @@ func (c Causes) Has(requestID string) bool {
 	return c != "" && strings.Contains(string(c), causeDigest(requestID))
 }
 
+// IsUnusuallyLarge reports whether a request of a size may stall a server that has answered none above
+// largestAnswered. No time tells such a stall from a hang, because a CPU reads a prompt for minutes.
+func IsUnusuallyLarge(size, largestAnswered int64) bool {
+	const ordinary = 1 << 10
+	return size > max(ordinary, 2*largestAnswered)
+}
+
 func causeDigest(requestID string) string {
 	sum := sha256.Sum256([]byte(requestID))
 	return hex.EncodeToString(sum[:6]) + ";"

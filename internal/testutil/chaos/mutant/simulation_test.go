@@ -210,7 +210,7 @@ var simulationMutants = []Mutant{
 		Check:  "longest pause, p99",
 		Changes: replace(
 			clientSide+"stall.go",
-			"attempt.Outputs() == 0 && (report.OnlyStreams || report.Causes.Has(attempt.Request.ID))",
+			"attempt.Outputs() == 0 && report.Causes.Has(attempt.Request.ID)",
 			"false",
 		),
 	},
