@@ -58,6 +58,9 @@ func (t *Tracker) ownRequests() int {
 	if t.samples.running {
 		own++
 	}
+	if t.replays.running {
+		own++
+	}
 	return own
 }
 
@@ -91,7 +94,8 @@ func (t *Tracker) WantsCanary() bool {
 		return false
 	}
 	// Clients may cause bad answers all day, so those get few canaries.
-	complaints := t.work.LastFailed && t.clientsComplain(t.canary.sentAt) && !t.within(t.canary.sentAt, t.errorPause())
+	isRested := !t.within(t.canary.sentAt, min(t.cfg.Idle, Defaults.Idle))
+	complaints := t.work.LastFailed && t.clientsComplain(t.canary.sentAt) && isRested
 	return t.fault.code == condition.Errors || t.canary.retest || complaints || t.canaryIsDue()
 }
 
@@ -167,7 +171,7 @@ func (t *Tracker) CanaryEnded(now time.Time, err error) {
 	case !IsErrorResponse(err):
 	case t.canaryCounts():
 		t.canary.unsupported = ""
-		t.noteFault(condition.Errors, err.Error())
+		t.fault.note(t.now, condition.Errors, err.Error())
 	default:
 		t.CanaryUnsupported(NeverPassed(err))
 	}

@@ -147,9 +147,7 @@ func (t *Tracker) briefStall() time.Duration {
 
 // isDoubtful reports whether anything at all speaks against giving the server a new request.
 func (t *Tracker) isDoubtful() bool {
-	refuses := t.clients.refusedAt >= t.clients.outputAt && t.within(t.clients.refusedAt, doubtTime)
-	fails := t.work.LastFailed && t.within(t.clients.badAnswerAt, doubtTime)
-	return t.within(t.stall.waitedAt, doubtTime) || t.unresponsive() || refuses || fails
+	return t.within(t.stall.waitedAt, doubtTime) || t.unresponsive() || t.refusesOrFails(doubtTime)
 }
 
 // mayBePrompt reports whether the stall may be a request that has had no output yet.

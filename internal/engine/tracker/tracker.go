@@ -14,6 +14,8 @@ type Config struct {
 	Limits
 	// TrustsCanary is set if the canary is known to fit the model, because the operator wrote it.
 	TrustsCanary bool
+	// Replays is set if a client's request may run again to confirm a fault.
+	Replays bool
 	// SmallCache is set if any request may displace a conversation from the server's prompt cache.
 	SmallCache bool
 	// Gated is set if all clients use the gate.
@@ -54,6 +56,7 @@ type Tracker struct {
 
 	baseline Baseline
 	fault    fault
+	proof    proof
 	swap     swapping
 	process
 }
@@ -83,6 +86,7 @@ type process struct {
 	engines map[string]*engine
 	canary  canary
 	samples samples
+	replays replays
 }
 
 // New returns a tracker that has observed nothing.
@@ -96,13 +100,16 @@ func New(cfg Config) *Tracker {
 func (t *Tracker) NewProcess() {
 	t.process = process{state: pb.InstanceState_INSTANCE_STATE_DOWN, progressAt: t.now, succeededAt: t.now}
 	t.fault.noteRestart()
+	t.proof.fault.noteRestart()
 }
 
 // NewModel forgets what another model has shown. baseline is what is known about the new one.
 func (t *Tracker) NewModel(baseline Baseline) {
 	t.baseline = baseline
 	t.fault = fault{}
+	t.proof = proof{}
 	t.samples = samples{}
+	t.replays = replays{}
 }
 
 // Baseline returns what is worth remembering about the model.

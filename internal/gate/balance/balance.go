@@ -66,6 +66,10 @@ type Report struct {
 	LargestAnswered int64 `json:"largest_answered,omitempty"`
 	// Causes are the requests that the stalled server may be working on.
 	Causes Causes `json:"causes,omitempty"`
+	// Overtaken are the requests that get no output while later ones finish.
+	Overtaken Causes `json:"overtaken,omitempty"`
+	// Unreliable is evidence.Suspicion.Unreliable.
+	Unreliable string `json:"unreliable,omitempty"`
 	// Wrong is set if the server is ejected for its errors, its answers or its speed.
 	Wrong bool `json:"wrong,omitempty"`
 	// Slowed is set if that is only for its speed.
@@ -109,6 +113,7 @@ func (r Report) ChangedFrom(old Report) bool {
 		r.Doubtful != old.Doubtful ||
 		r.Stalled != old.Stalled ||
 		r.Wrong != old.Wrong ||
+		r.Overtaken != old.Overtaken ||
 		r.Offer != old.Offer ||
 		r.Window > old.Window+old.Window/4+1
 }

@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// Causes is the set of requests that may have caused a stall. It has a digest of each one's ID,
-// because gates of other applications get it too.
+// Causes is a set of requests, such as those that may have caused a stall. It has a digest of each
+// one's ID, because gates of other applications get it too.
 type Causes string
 
 // With returns the set with one more request.

@@ -16,10 +16,9 @@ import (
 // raceRetry is the time between two tries to start a hedge.
 const raceRetry = 250 * time.Millisecond
 
-// hedge races the first attempt of a request whose host is silent or whose server is
-// ejected for a stall. It gets as far as the first output of a response. If the first attempt has delivered
-// none by then, the first is canceled, and the request's usual retry finds the response already
-// there.
+// hedge races the first attempt of a request whose host is silent or whose server has stalled or
+// passes it over. It gets as far as the first output of a response. If the first attempt has delivered
+// none by then, the first is canceled, and the request's usual retry finds the response already there.
 type hedge struct {
 	// call is the hedge's own. Its parent is the client's call.
 	call *call
@@ -33,6 +32,8 @@ type hedge struct {
 	cause error
 	// mayWait lets the hedge queue, with priority, when all servers are full.
 	mayWait bool
+	// isOvertaken is set if the first attempt's server serves later requests.
+	isOvertaken bool
 
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -129,7 +130,7 @@ func (c *call) escape(attempt *exchange.Attempt, cause error, terms raceTerms) b
 
 // newHedge returns a hedge that races first, or nil if the request may have none
 // now. cause is what is wrong with first. The caller runs the hedge.
-func (g *Gate) newHedge(first *exchange.Attempt, now time.Time, cause error, mayWait bool) *hedge {
+func (g *Gate) newHedge(first *exchange.Attempt, now time.Time, cause error, terms raceTerms) *hedge {
 	parent := callOf(first.Request)
 	since := first.WaitingSince()
 	stream, unlock := parent.lockWithStream()
@@ -157,7 +158,8 @@ func (g *Gate) newHedge(first *exchange.Attempt, now time.Time, cause error, may
 		waitingSince: since,
 		stream:       stream,
 		cause:        cause,
-		mayWait:      mayWait,
+		mayWait:      terms.mayWait,
+		isOvertaken:  terms.isOvertaken,
 		won:          make(chan struct{}),
 		lost:         make(chan struct{}),
 	}
@@ -356,6 +358,9 @@ func (c *call) adoptHedge() (_ target, _ *protocol.Failure, decided bool) {
 		c.balancing.Adopt(winner.balancing)
 		c.visit = winner.visit
 		c.prefetched = winner.prefetched
+		if hedge.isOvertaken {
+			c.noteOutdone(winner.rivalNode)
+		}
 		if hedge.stream != nil {
 			hedge.stream.setPromptChecks(winner.stream.promptChecks)
 			hedge.stream.nextProbe = winner.stream.nextProbe

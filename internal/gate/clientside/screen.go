@@ -18,7 +18,7 @@ import (
 
 // screenResponse fails an attempt whose response is worth another try: an error that another server
 // of the pool may not repeat, an error of a dead engine, a body that is cut before the client has
-// any of it, or the partial output of an aborted request.
+// any of it, the partial output of an aborted request, or an unusable answer.
 func (g *Gate) screenResponse(call *call, dest target, res *http.Response) *protocol.Failure {
 	if call.isTurn.Load() {
 		return g.screenTurn(call, res)
@@ -39,6 +39,7 @@ func (g *Gate) screenResponse(call *call, dest target, res *http.Response) *prot
 	if dest.balanced && !overLimit && call.balancing.NoteResponse(dest.name(g.cfg.Node), res.StatusCode, engineFailed) {
 		if exchange.IsServerError(res.StatusCode) {
 			call.visit.Discarded(res) // only for the local server: another gate counts its own errors
+			call.noteOutdone(dest.name(g.cfg.Node))
 		}
 		return protocol.Unavailable("the model server responded with status " + strconv.Itoa(res.StatusCode))
 	}
@@ -47,7 +48,10 @@ func (g *Gate) screenResponse(call *call, dest target, res *http.Response) *prot
 			return failure
 		}
 	}
-	return g.screenAborted(call, res)
+	if failure := g.screenAborted(call, res); failure != nil {
+		return failure
+	}
+	return call.screenDocument(dest, res)
 }
 
 // screenForResend fails the attempt of a request that may be sent again, if its engine has died or

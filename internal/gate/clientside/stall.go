@@ -3,6 +3,7 @@
 package clientside
 
 import (
+	"slices"
 	"time"
 
 	"github.com/hastate/hastate/internal/gate/attempts"
@@ -30,6 +31,26 @@ func (g *Gate) raceStalled(
 		canContinue: members.CanContinue(report, others),
 		stays: func(attempt *exchange.Attempt) bool {
 			return mayBeCause(attempt, report) && balance.IsUnusuallyLarge(attempt.Request.Length, largestAnswered)
+		},
+	})
+}
+
+// raceOvertaken starts hedges for the requests that a working server passes over. Those take only free
+// slots, because that server may only be full. working may include it.
+func (g *Gate) raceOvertaken(
+	members *pool.Pool,
+	running []*exchange.Attempt,
+	now time.Time,
+	server balance.Server,
+	working []balance.Server,
+) {
+	others := slices.DeleteFunc(working, func(s balance.Server) bool { return s.Node == server.Node || s.Queued > 0 })
+	g.race(running, now, attempts.Stalled, raceTerms{
+		minWait:     longWait,
+		isOvertaken: true,
+		hasRoom:     len(others) > 0 && members.HasRoom(others),
+		stays: func(attempt *exchange.Attempt) bool {
+			return attempt.Outputs() > 0 || !server.Overtaken.Has(attempt.Request.ID)
 		},
 	})
 }

@@ -49,6 +49,7 @@ func (s *Server) Work() evidence.Work {
 
 	status := s.status()
 	s.crashes.noteStatus(status)
+	s.known.addTo(&work, status, now)
 	s.badAnswers.follow(status, s.leaseEpoch())
 	s.badAnswers.addTo(&work, now)
 	work.BadModel = s.loadedAs(work.BadModel)
@@ -184,7 +185,7 @@ func (v *Visit) noteStatus(status int) {
 	case status == http.StatusTooManyRequests, status == http.StatusServiceUnavailable:
 		v.server.refusals.Add(1)
 	case status == http.StatusNotFound && info.Generates: // its model's files may be gone
-		v.server.badAnswers.addWrongText(v.attempt.Began(), info.ModelName)
+		v.server.badAnswers.addWrong(v.attempt.Began(), info.ModelName, false)
 	}
 }
 

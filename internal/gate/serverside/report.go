@@ -50,6 +50,8 @@ func (s *Server) reportWithoutPace() balance.Report {
 		Wrong:         status.Suspicion.Wrong != "",
 		Failing:       status.Suspicion.Failing.Failed > 0,
 		Slowdown:      status.Suspicion.Slowdown,
+		Unreliable:    status.Suspicion.Unreliable,
+		Overtaken:     s.overtaken.requests(),
 
 		LongestAnswered: status.Suspicion.LongestAnswered,
 		LargestAnswered: s.largestAnswered.Load(),

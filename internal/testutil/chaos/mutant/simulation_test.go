@@ -187,7 +187,7 @@ var simulationMutants = []Mutant{
 		Name:    "restarts-a-wrong-server-again-and-again",
 		Faults:  withFaults,
 		Check:   "GPU time lost to restarts",
-		Changes: replace(faultFile, "return !t.fault.restarted && ", "return "),
+		Changes: replace(faultFile, "case t.fault.restarted || t.swap.active:", "case t.swap.active:"),
 	},
 
 	// The last server.
