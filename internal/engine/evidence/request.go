@@ -18,10 +18,11 @@ const Missing = "missing"
 
 // Outdone describes the requests that a server has lately failed, and that another has then served.
 type Outdone struct {
+	// Count leaves out those that got no answer.
 	Count int
 	// Request is the latest of those that is small, or nil.
 	Request Request
-	// Hung is set if that one got no output, while later ones finished.
+	// Hung is set if that one got none.
 	Hung bool
 	// InRun is set if one of them is among Work.BadAnswers.
 	InRun bool

@@ -87,7 +87,7 @@ func (t *Tracker) WantsCanary() bool {
 		return false
 	}
 
-	if t.stallNeedsCanary() {
+	if t.stallNeedsCanary() || t.replayNeedsCanary() {
 		return true
 	}
 	if t.state != pb.InstanceState_INSTANCE_STATE_READY {

@@ -56,7 +56,7 @@ func (t *Tracker) RequestToReplay(now time.Time) evidence.Request {
 // that request.
 func (t *Tracker) chooseProof() bool {
 	// Clients may cause bad answers all day, so a server that was just cleared gets a rest.
-	if t.fault.code != condition.None || t.within(t.replays.sentAt, Defaults.Idle) {
+	if t.fault.code != condition.None || t.stall.ejected || t.within(t.replays.sentAt, Defaults.Idle) {
 		return false
 	}
 
@@ -69,7 +69,7 @@ func (t *Tracker) chooseProof() bool {
 
 	outdone := t.work.Outdone
 	isNew := outdone.Request != nil && outdone.Request != t.proof.request
-	isOneSided := (outdone.Hung || outdone.Count >= suspiciousRun) && !outdone.Mutual
+	isOneSided := outdone.Hung || (outdone.Count >= suspiciousRun && !outdone.Mutual)
 	if isNew && isOneSided && t.replays.uncured == nil {
 		t.proof = proof{request: outdone.Request, isPartial: true}
 		return true
@@ -86,7 +86,7 @@ func (t *Tracker) ReplayEnded(now time.Time, defect string) {
 	t.replays.running = false
 
 	switch {
-	case defect == "":
+	case defect == "", defect == evidence.Missing && t.succeededAt <= t.replays.sentAt: // it may be paused
 		t.proof.fault = fault{}
 	case t.proof.fault.restarted:
 		t.replays.uncured = t.proof.request
@@ -96,6 +96,14 @@ func (t *Tracker) ReplayEnded(now time.Time, defect string) {
 	default:
 		t.proof.fault.note(t.now, condition.WrongAnswers, t.proofReason(defect))
 	}
+}
+
+// replayNeedsCanary reports whether a replay waits, and nothing has shown yet that the server works
+// meanwhile.
+func (t *Tracker) replayNeedsCanary() bool {
+	sentAt := t.replays.sentAt
+	waits := t.replays.running && t.proof.isPartial && !t.within(sentAt, hedgeAfter)
+	return waits && max(t.succeededAt, t.canary.sentAt) <= sentAt
 }
 
 func (t *Tracker) proofReason(defect string) string {

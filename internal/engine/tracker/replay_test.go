@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/engine/evidence"
+	"github.com/hastate/hastate/internal/engine/preset"
 	"github.com/hastate/hastate/internal/status/condition"
 )
 
@@ -73,6 +74,11 @@ func TestReplay_JudgesVectorsThatACanaryDoesNotRead(t *testing.T) {
 }
 
 func TestReplay_AServerThatStillServesOthers(t *testing.T) {
+	failsByChance := func(w *world) {
+		w.seen.Outdone.Hung = false
+		w.seen.Outdone.Count = suspiciousRun
+		w.seen.Outdone.Mutual = true
+	}
 	for name, c := range map[string]struct {
 		change func(*world)
 		want   outcome
@@ -81,7 +87,8 @@ func TestReplay_AServerThatStillServesOthers(t *testing.T) {
 		"as the last":          {func(w *world) { w.hasOthers(false) }, ejected},
 		"under load":           {func(w *world) { w.seen.Requests = 1 }, ejected},
 		"if the replay passes": {func(w *world) { w.defect = "" }, ok},
-		"if all fail at times": {func(w *world) { w.seen.Outdone.Mutual = true }, ok},
+		"if all fail at times": {failsByChance, ok},
+		"if it is paused":      {func(w *world) { w.result = preset.ErrBusy }, ok},
 		"after a single error": {func(w *world) { w.seen.Outdone.Hung = false }, ok},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -89,7 +96,7 @@ func TestReplay_AServerThatStillServesOthers(t *testing.T) {
 			w.seen.Outdone = evidence.Outdone{Count: 1, Request: goodRequest("JSON"), Hung: true}
 			w.defect = evidence.Missing
 			c.change(w)
-			w.run(11*second, nil)
+			w.run(16*second, nil)
 			w.stays(c.want, time.Minute, nil)
 		})
 	}

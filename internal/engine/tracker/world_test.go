@@ -43,7 +43,7 @@ type world struct {
 	// result ends each canary and sample: after Limits.Idle if it is a timeout, else in the next interval.
 	result error
 	answer evidence.Sample
-	// defect ends each replay, in the next interval.
+	// defect ends each replay: after 5 s if it is evidence.Missing, else in the next interval.
 	defect string
 	// own counts the canaries, samples and replays that were sent.
 	own int
@@ -123,7 +123,9 @@ func (w *world) endOwnRequests() {
 	if w.samples.running && !hangs {
 		w.SampleEnded(w.at, w.answer, w.result)
 	}
-	w.ReplayEnded(w.at, w.defect)
+	if w.defect != evidence.Missing || !w.within(w.replays.sentAt, ejectAfter) {
+		w.ReplayEnded(w.at, w.defect)
+	}
 }
 
 func (w *world) sendOwnRequests() {

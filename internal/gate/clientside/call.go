@@ -42,8 +42,10 @@ type call struct {
 	primaryOnly bool
 	// confined is set once a server's gate has left the request to another server, after crashes.
 	confined bool
-	// outdone has the nodes whose servers have failed the request, although they seemed to work.
+	// outdone has the nodes whose servers have answered the request with an error, or unusably.
 	outdone []string
+	// hungAt is the node at which it had no output until its hedge won, or empty.
+	hungAt string
 	// hasRetriedUnusable is set once an unusable answer has been discarded.
 	hasRetriedUnusable bool
 	// gotUnusable is set if the client gets one.

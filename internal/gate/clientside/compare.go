@@ -118,35 +118,42 @@ func (s *screenedStream) readAndJudge(scratch []byte) {
 	}
 }
 
-// noteOutdone records a server that has failed the request although it seems to work.
+// noteOutdone records a server that has answered the request with an error, or unusably.
 func (c *call) noteOutdone(node string) {
 	if !slices.Contains(c.outdone, node) {
 		c.outdone = append(c.outdone, node)
 	}
 }
 
-// reportComparison tells the gates of those servers, and that of the last, if that has served the
-// request well.
+// reportComparison tells the gates of the servers that have failed the request, if another has served it
+// well. That one's gate is told too, unless the request only hung.
 func (c *call) reportComparison(outcome exchange.Outcome) {
 	isServed := outcome.Ending.Outcome == traffic.Served && outcome.Code/100 == 2 && !c.gotUnusable
 	winner := c.servedBy.name(c.Config.Node)
-	if len(c.outdone) == 0 || !isServed || !c.servedBy.balanced || slices.Contains(c.outdone, winner) {
+	if !isServed || !c.servedBy.balanced || slices.Contains(c.outdone, winner) {
 		return
 	}
-
-	gate := c.gate
-	group := c.Group
-	took := time.Since(c.attempt.Began())
-	for _, node := range append(c.outdone, winner) {
-		news := protocol.Comparison{Digest: c.Digest, Won: node == winner, Took: took}
-		if node == gate.cfg.Node {
-			gate.serverSide.Server(group).NoteComparison(news)
-			continue
-		}
-		channel := gate.cfg.Peers.Endpoint(node, group, protocol.HeaderComparison, news.Encode())
-		gate.background.Go(func() {
-			// If it is lost, the next failure brings another.
-			_, _, _ = channel.Do(context.Background(), protocol.ReportTimeout, http.MethodGet, "/", nil)
-		})
+	for _, node := range c.outdone {
+		c.tell(node, false)
 	}
+	if len(c.outdone) > 0 {
+		c.tell(winner, true)
+	}
+	if c.hungAt != "" && c.hungAt != winner {
+		c.tell(c.hungAt, false)
+	}
+}
+
+// tell sends a protocol.Comparison in the background. If that is lost, the next failure brings another.
+func (c *call) tell(node string, won bool) {
+	gate := c.gate
+	news := protocol.Comparison{Digest: c.Digest, Won: won, Took: time.Since(c.attempt.Began())}
+	if node == gate.cfg.Node {
+		gate.serverSide.Server(c.Group).NoteComparison(news)
+		return
+	}
+	channel := gate.cfg.Peers.Endpoint(node, c.Group, protocol.HeaderComparison, news.Encode())
+	gate.background.Go(func() {
+		_, _, _ = channel.Do(context.Background(), protocol.ReportTimeout, http.MethodGet, "/", nil)
+	})
 }

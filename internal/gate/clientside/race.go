@@ -32,8 +32,6 @@ type hedge struct {
 	cause error
 	// mayWait lets the hedge queue, with priority, when all servers are full.
 	mayWait bool
-	// isOvertaken is set if the first attempt's server serves later requests.
-	isOvertaken bool
 
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -130,7 +128,7 @@ func (c *call) escape(attempt *exchange.Attempt, cause error, terms raceTerms) b
 
 // newHedge returns a hedge that races first, or nil if the request may have none
 // now. cause is what is wrong with first. The caller runs the hedge.
-func (g *Gate) newHedge(first *exchange.Attempt, now time.Time, cause error, terms raceTerms) *hedge {
+func (g *Gate) newHedge(first *exchange.Attempt, now time.Time, cause error, mayWait bool) *hedge {
 	parent := callOf(first.Request)
 	since := first.WaitingSince()
 	stream, unlock := parent.lockWithStream()
@@ -158,8 +156,7 @@ func (g *Gate) newHedge(first *exchange.Attempt, now time.Time, cause error, ter
 		waitingSince: since,
 		stream:       stream,
 		cause:        cause,
-		mayWait:      terms.mayWait,
-		isOvertaken:  terms.isOvertaken,
+		mayWait:      mayWait,
 		won:          make(chan struct{}),
 		lost:         make(chan struct{}),
 	}
@@ -358,8 +355,8 @@ func (c *call) adoptHedge() (_ target, _ *protocol.Failure, decided bool) {
 		c.balancing.Adopt(winner.balancing)
 		c.visit = winner.visit
 		c.prefetched = winner.prefetched
-		if hedge.isOvertaken {
-			c.noteOutdone(winner.rivalNode)
+		if errors.Is(hedge.cause, exchange.ErrStalled) && hedge.first.Outputs() == 0 {
+			c.hungAt = winner.rivalNode
 		}
 		if hedge.stream != nil {
 			hedge.stream.setPromptChecks(winner.stream.promptChecks)

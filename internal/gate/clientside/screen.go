@@ -34,12 +34,15 @@ func (g *Gate) screenResponse(call *call, dest target, res *http.Response) *prot
 		return dead
 	}
 
+	if dest.balanced && res.StatusCode == http.StatusInternalServerError {
+		call.noteOutdone(dest.name(g.cfg.Node))
+	}
+
 	// A limit of the client holds at every server.
 	overLimit := res.StatusCode == http.StatusTooManyRequests && refusedByMember(dest, res)
 	if dest.balanced && !overLimit && call.balancing.NoteResponse(dest.name(g.cfg.Node), res.StatusCode, engineFailed) {
 		if exchange.IsServerError(res.StatusCode) {
 			call.visit.Discarded(res) // only for the local server: another gate counts its own errors
-			call.noteOutdone(dest.name(g.cfg.Node))
 		}
 		return protocol.Unavailable("the model server responded with status " + strconv.Itoa(res.StatusCode))
 	}

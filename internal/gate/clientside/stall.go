@@ -46,9 +46,8 @@ func (g *Gate) raceOvertaken(
 ) {
 	others := slices.DeleteFunc(working, func(s balance.Server) bool { return s.Node == server.Node || s.Queued > 0 })
 	g.race(running, now, attempts.Stalled, raceTerms{
-		minWait:     longWait,
-		isOvertaken: true,
-		hasRoom:     len(others) > 0 && members.HasRoom(others),
+		minWait: longWait,
+		hasRoom: len(others) > 0 && members.HasRoom(others),
 		stays: func(attempt *exchange.Attempt) bool {
 			return attempt.Outputs() > 0 || !server.Overtaken.Has(attempt.Request.ID)
 		},

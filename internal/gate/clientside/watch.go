@@ -257,8 +257,6 @@ type raceTerms struct {
 	stays func(*exchange.Attempt) bool
 	// mayWait is set if they may queue for a slot.
 	mayWait bool
-	// isOvertaken is set if their server serves later requests.
-	isOvertaken bool
 	// hasRoom is set if a slot is free now.
 	hasRoom bool
 	// canContinue is the result of pool.Pool.CanContinue. It is needed only with mayWait.
@@ -290,7 +288,7 @@ func (g *Gate) race(running []*exchange.Attempt, now time.Time, why attempts.Eve
 		if action != attempts.Race {
 			continue
 		}
-		if hedge := g.newHedge(attempt, now, exchange.Causes[why], terms); hedge != nil {
+		if hedge := g.newHedge(attempt, now, exchange.Causes[why], terms.mayWait); hedge != nil {
 			g.background.Go(func() { hedge.run(g) })
 		}
 	}

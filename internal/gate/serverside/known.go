@@ -109,13 +109,15 @@ func (s *Server) compare(digest string, add func(*comparison)) {
 	request := entry.failed
 	request.timeout = min(max(quickAnswer, slowerFactor*entry.servedIn), outdoneTime)
 	*entry = comparison{}
-	known.outdone.Count++
 	known.outdoneAt = time.Now()
 	if request.url != nil {
 		known.outdone.Request = request
 		known.outdone.Hung = request.hung
 	}
-	s.badAnswers.confirm()
+	if !request.hung { // it may only have met a pause
+		known.outdone.Count++
+		s.badAnswers.confirm()
+	}
 }
 
 // comparisonOf returns a request's entry, which may displace the oldest. The caller holds mu.

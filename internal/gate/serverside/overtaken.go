@@ -52,7 +52,14 @@ func (o *overtaken) requests() balance.Causes {
 	return o.found
 }
 
-func (o *overtaken) has(requestID string) bool { return o.requests().Has(requestID) }
+// mayHaveHung reports whether the visit ends without output, although its server may work. If the request
+// was all that the engine had, that looks like a brief stall.
+func (v *Visit) mayHaveHung() bool {
+	if v.outputs > 0 || v.crash.completed || v.sent.url == nil {
+		return false
+	}
+	return v.server.overtaken.requests().Has(v.request.ID) || v.server.status().Suspicion.Brief
+}
 
 // update searches the server's running attempts, if that is due.
 func (o *overtaken) update(running []*exchange.Attempt, status func() InstanceStatus, now time.Time) {

@@ -242,7 +242,7 @@ func (v *Visit) End() {
 	if v == nil {
 		return
 	}
-	if v.outputs == 0 && v.server.overtaken.has(v.request.ID) {
+	if v.mayHaveHung() {
 		v.noteFailure(hung)
 	}
 	v.leave()
