@@ -136,14 +136,16 @@ func TestServedRequest_StandsInForACanary(t *testing.T) {
 
 func TestOvertakenRequest_IsHedged(t *testing.T) {
 	for name, c := range map[string]struct {
-		queued int
-		later  string
-		hedged bool
+		queued  int
+		running int
+		later   string
+		hedged  bool
 	}{
-		"it is in the queue":   {queued: 1, later: `{"prompt":"marmot"}`, hedged: true},
-		"it is only long":      {later: `{"prompt":"marmot"}`},
-		"the server is full":   {queued: 1},
-		"an urgent one passes": {queued: 1, later: `{"priority":-1,"prompt":"marmot"}`},
+		"it is in the queue":      {running: 1, queued: 1, later: `{"prompt":"marmot"}`, hedged: true},
+		"it is only long":         {running: 1, later: `{"prompt":"marmot"}`},
+		"the server runs nothing": {queued: 1, hedged: true},
+		"the server is full":      {running: 1, queued: 1},
+		"an urgent one passes":    {running: 1, queued: 1, later: `{"priority":-1,"prompt":"marmot"}`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -163,7 +165,7 @@ func TestOvertakenRequest_IsHedged(t *testing.T) {
 				if c.later != "" {
 					gatetest.Ask(t, s.entry, "POST", gatetest.TextPath, c.later)
 				}
-				s.status.Store(&serverside.InstanceStatus{Steps: 7, Queued: c.queued})
+				s.status.Store(&serverside.InstanceStatus{Steps: 7, Running: c.running, Queued: c.queued})
 
 				wait.Elapse(6 * time.Second)
 				if hedged := len(second.arrived) > 0; hedged != c.hedged {

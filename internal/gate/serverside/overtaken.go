@@ -74,7 +74,9 @@ func (o *overtaken) update(running []*exchange.Attempt, status func() InstanceSt
 
 	silent := slices.DeleteFunc(slices.Clone(running), func(a *exchange.Attempt) bool { return !awaitsFirstOutput(a) })
 	slices.SortFunc(silent, func(a, b *exchange.Attempt) int { return b.Began().Compare(a.Began()) })
-	queued := status().Queued
+	gauges := status()
+	queued := gauges.Queued
+	onlyQueues := queued > 0 && gauges.Running == 0 // the gates then send it no later request
 	count := 0
 	for newer, attempt := range silent {
 		// A response that is not streamed may be silent because it is long. But then only newer requests
@@ -84,7 +86,8 @@ func (o *overtaken) update(running []*exchange.Attempt, status func() InstanceSt
 		isQueued := queued > newer || (queued > 0 && earlier.Has(request.ID))
 		isSmall := request.Length <= buffer.SmallBody
 		isOld := now.Sub(attempt.SentAt()) >= oldAfter
-		if (owesOutput || isQueued) && isSmall && isOld && count < maxOvertaken && o.laterHasFinished(attempt) {
+		isCandidate := (owesOutput || isQueued) && isSmall && isOld && count < maxOvertaken
+		if isCandidate && (onlyQueues || o.laterHasFinished(attempt)) {
 			o.found = o.found.With(request.ID)
 			count++
 		}
