@@ -58,9 +58,6 @@ func (t *Tracker) ownRequests() int {
 	if t.samples.running {
 		own++
 	}
-	if t.replays.running {
-		own++
-	}
 	return own
 }
 
@@ -87,15 +84,14 @@ func (t *Tracker) WantsCanary() bool {
 		return false
 	}
 
-	if t.stallNeedsCanary() || t.replayNeedsCanary() {
+	if t.stallNeedsCanary() {
 		return true
 	}
 	if t.state != pb.InstanceState_INSTANCE_STATE_READY {
 		return false
 	}
 	// Clients may cause bad answers all day, so those get few canaries.
-	isRested := !t.within(t.canary.sentAt, min(t.cfg.Idle, Defaults.Idle))
-	complaints := t.work.LastFailed && t.clientsComplain(t.canary.sentAt) && isRested
+	complaints := t.work.LastFailed && t.clientsComplain(t.canary.sentAt) && !t.within(t.canary.sentAt, t.errorPause())
 	return t.fault.code == condition.Errors || t.canary.retest || complaints || t.canaryIsDue()
 }
 
@@ -113,9 +109,7 @@ func (t *Tracker) stallNeedsCanary() bool {
 		return restartIsNear || (t.stall.ejected && !t.work.Busy)
 	}
 	// Counters that stand may only mean that the requests wait for something else, such as a grammar.
-	limit, isKnown := t.pauseLimit()
-	hedgeIsNear := isKnown && t.stall.length() >= limit/2
-	return restartIsNear || t.stall.ejected || t.countsSteps() || hedgeIsNear
+	return restartIsNear || t.stall.ejected || t.countsSteps()
 }
 
 // canaryIsDue reports whether nothing has succeeded for the canary interval, and a canary would not
@@ -171,7 +165,7 @@ func (t *Tracker) CanaryEnded(now time.Time, err error) {
 	case !IsErrorResponse(err):
 	case t.canaryCounts():
 		t.canary.unsupported = ""
-		t.fault.note(t.now, condition.Errors, err.Error())
+		t.noteFault(condition.Errors, err.Error())
 	default:
 		t.CanaryUnsupported(NeverPassed(err))
 	}

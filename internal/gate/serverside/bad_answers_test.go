@@ -18,12 +18,12 @@ func TestBadAnswers(t *testing.T) {
 		}
 	}
 
-	run.addWrong(at(10), "", false)
+	run.addWrongText(at(10), "")
 	run.addError(inference(10), false)
 	want("an error", 2, true)
 	run.addGood(at(9))
 	want("an earlier request", 2, false)
-	run.addWrong(at(12), "", false)
+	run.addWrongText(at(12), "")
 	run.addGood(at(11))
 	want("a request between the bad ones", 0, false)
 

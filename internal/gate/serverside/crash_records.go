@@ -35,7 +35,6 @@ func (v *Visit) Ending(outcome exchange.Outcome) {
 	case outcome.Complete && status/100 == 2:
 		v.crash.completed = true
 		v.clearCrashes()
-		v.noteServed()
 	}
 }
 
