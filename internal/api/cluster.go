@@ -111,6 +111,7 @@ func (s *Services) status(ctx context.Context, req *pb.StatusRequest, checkRoute
 		res.Warnings,
 		singleHostWarnings(res),
 		sharedVoteWarnings(res.GetMembers()),
+		evenVoteWarnings(res.GetMembers()),
 		there.warnings,
 	)
 	res.ResumeSupport = there.resume

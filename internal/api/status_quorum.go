@@ -81,3 +81,17 @@ func sharedVoteWarnings(members []*pb.Member) (lines []string) {
 	}
 	return lines
 }
+
+// evenVoteWarnings has one if a voter only adds a way to lose the quorum. Two voters are a problem of
+// their own.
+func evenVoteWarnings(members []*pb.Member) []string {
+	voters := 0
+	for _, ofHost := range votersByHost(members) {
+		voters += len(ofHost)
+	}
+	if voters < 4 || voters%2 == 1 {
+		return nil
+	}
+	return []string{fmt.Sprintf("%d voters survive no more losses than %d: add one, or run 'hactl member demote'",
+		voters, voters-1)}
+}

@@ -16,7 +16,8 @@ func TestQuorum_CountsHosts(t *testing.T) {
 		warnings int
 	}{
 		{"a:1 b:1 c:1", 1, 0},
-		{"a:1 a:2 b:1 c:1", 0, 1},
+		{"a:1 a:2 b:1 c:1", 0, 2},
+		{"a:1 b:1 c:1 d:1", 1, 1},
 		{"a:1 a:2 b:1 b:2 c:1", 1, 2},
 		{"a:1 b:1 c:1 d:1 e:1", 2, 0},
 		{"a:1 a:2 a:3", 1, 0}, // a trial on one machine
@@ -28,7 +29,7 @@ func TestQuorum_CountsHosts(t *testing.T) {
 			})
 		}
 		quorum := new(Services).quorumOf(members)
-		warnings := sharedVoteWarnings(members)
+		warnings := append(sharedVoteWarnings(members), evenVoteWarnings(members)...)
 		if quorum.GetCanLose() != c.canLose || len(warnings) != c.warnings {
 			t.Errorf("%s: got %v and %q", c.voters, quorum, warnings)
 		}
