@@ -91,7 +91,6 @@ func TestRecipesUpgrade(t *testing.T) {
 			`", "max_tokens": 20, "messages": [{"role": "user", "content": "Hello"}]}'`
 	}
 	requests := map[string]string{
-		"langgraph-agent":        "'/chats/ann?text=one' {}",
 		"more-models-than-gpus":  chat("qwen3"),
 		"one-model-across-hosts": chat("big"),
 		"python-model":           `/predict '{"input": 21}'`,
@@ -100,12 +99,14 @@ func TestRecipesUpgrade(t *testing.T) {
 	}
 	// The last release's pages lack the lines that begin with these.
 	upgradeEdits := map[string]string{
-		"langgraph-agent":        "backup_to:",
 		"one-model-across-hosts": "    trusted_network:",
 		"stateful-go-server":     "backup_to:",
 		"stateful-python-server": "backup_to:",
 	}
 	forEachRecipe(t, *previousPackage, func(s *site, name string, r recipe) {
+		if name == "langgraph-agent" {
+			s.t.Skip("the last release has no turns")
+		}
 		const startGate = "hanode gate prod/app-gate\n"
 		install, _, _ := strings.Cut(r.script, startGate)
 		install = strings.ReplaceAll(install, "hastate_*_linux_amd64.deb", "/srv/first.deb")
