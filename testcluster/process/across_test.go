@@ -22,6 +22,7 @@ import (
 	"github.com/hastate/hastate/internal/base/proc"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/testutil/memdir"
+	"github.com/hastate/hastate/internal/testutil/signals"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -210,7 +211,7 @@ func TestAcross_RanksRestartTogether(t *testing.T) {
 	f.awaitStatus(f.at[0]+"+"+f.at[1], "is down if any of its hosts is lost")
 	for round, rank := range []int{1, 0} {
 		before := f.pids()
-		hit(t, before[rank], syscall.SIGKILL)
+		signals.Send(t, before[rank], syscall.SIGKILL)
 		f.awaitNewRanks(before)
 		f.awaitServing()
 		f.expectRestarts(uint32(round + 1))
@@ -221,7 +222,7 @@ func TestAcross_RanksRestartTogether(t *testing.T) {
 	// It needs no quorum.
 	kill(t, f.voters...)
 	before := f.pids()
-	hit(t, before[1], syscall.SIGKILL)
+	signals.Send(t, before[1], syscall.SIGKILL)
 	f.awaitNewRanks(before)
 }
 
@@ -265,7 +266,7 @@ func TestAcross_OldWorkerEndsFirst(t *testing.T) {
 	f := startRankFleet(t)
 	before := f.pids()
 	send(t, f.nodes[1], syscall.SIGSTOP)
-	hit(t, before[0], syscall.SIGKILL)
+	signals.Send(t, before[0], syscall.SIGKILL)
 	f.awaitStatus("waiting for rank 1 on " + f.at[1] + ": its node does not respond")
 	f.expectSameRanks([2]int{0, before[1]}, time.Second)
 
@@ -346,7 +347,7 @@ func TestAcross_DoesNoHarm(t *testing.T) {
 	load.finish(t)
 
 	// The new processes still belong together.
-	hit(t, before[1], syscall.SIGKILL)
+	signals.Send(t, before[1], syscall.SIGKILL)
 	f.awaitNewRanks(before)
 }
 

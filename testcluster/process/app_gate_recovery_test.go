@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"github.com/hastate/hastate/internal/base/proc"
+	"github.com/hastate/hastate/internal/testutil/signals"
 )
 
 // servingProcess returns the PID of the one process that serves for an application gate.
@@ -55,18 +56,14 @@ func TestReload_AppGateReplacesAHungProcess(t *testing.T) {
 
 	reload()
 	hung := servingProcess(t, gate)
-	if err := syscall.Kill(hung, syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
+	signals.Send(t, hung, syscall.SIGSTOP)
 	f.awaitModels(t, url)
 	if servingProcess(t, gate) == hung {
 		t.Error("the hung process has not been replaced")
 	}
 
 	killed := servingProcess(t, gate)
-	if err := syscall.Kill(killed, syscall.SIGKILL); err != nil {
-		t.Fatal(err)
-	}
+	signals.Send(t, killed, syscall.SIGKILL)
 	f.awaitModels(t, url)
 
 	// The gate is still reloaded and stopped by its first PID.

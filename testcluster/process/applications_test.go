@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/testutil/gguf"
+	"github.com/hastate/hastate/internal/testutil/signals"
 )
 
 var runApplications = flag.Bool("applications", false, "run TestApplications")
@@ -158,7 +159,7 @@ func (s applicationScene) play(t *testing.T, c *initCluster, relays map[scripted
 			if plan.stalled.Load() > 0 {
 				c.settle(t)
 				pid := h.pid(t)
-				hit(t, pid, syscall.SIGKILL)
+				signals.Send(t, pid, syscall.SIGKILL)
 				close(plan.lost)
 				c.awaitRestart(t, h, pid)
 			}

@@ -21,6 +21,7 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/proc"
+	"github.com/hastate/hastate/internal/testutil/signals"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
@@ -117,9 +118,7 @@ func TestChild(t *testing.T) {
 		h, epoch = c.as(t).serving(0) // a machine that stands still moves it
 		others := c.but(h)
 		server := newest(h)
-		if err := syscall.Kill(server, syscall.SIGSTOP); err != nil {
-			t.Fatal(err)
-		}
+		signals.Send(t, server, syscall.SIGSTOP)
 		for _, o := range others {
 			send(t, o.node, syscall.SIGSTOP)
 		}

@@ -24,6 +24,7 @@ import (
 
 	"github.com/hastate/hastate/internal/base/proc"
 	"github.com/hastate/hastate/internal/testutil/gguf"
+	"github.com/hastate/hastate/internal/testutil/signals"
 )
 
 // startOneHost runs a fleet with one server of one model, and waits until it is ready. Its host's
@@ -109,7 +110,7 @@ func TestHactlCrashOutput_OnlyForOperators(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	hit(t, pid, syscall.SIGKILL)
+	signals.Send(t, pid, syscall.SIGKILL)
 	f.awaitOutput(t, "crash loop", "status")
 
 	// Operators and admins get the lines, as text.
@@ -229,7 +230,7 @@ func TestCrashOnThePage(t *testing.T) {
 			object{"OLLAMA_MODELS": store, "HOME": store, "OLLAMA_NO_CLOUD": "1"})
 
 		// As after an abort in its C code, the stacks of all goroutines follow the cause.
-		hit(t, serverPid(t, f.hosts[0], "ollama serve"), syscall.SIGABRT)
+		signals.Send(t, serverPid(t, f.hosts[0], "ollama serve"), syscall.SIGABRT)
 		f.expectOnPage(t, "SIGABRT: abort")
 	})
 }

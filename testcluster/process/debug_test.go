@@ -19,6 +19,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/hastate/hastate/internal/testutil/signals"
 )
 
 // planted begins every secret that the test chooses.
@@ -126,7 +128,7 @@ func TestHactlDebug_HasTheHistoryAndNoSecret(t *testing.T) {
 	}
 	server := host + "-chat-1"
 	for crashes := 1; crashes <= 3; crashes++ {
-		hit(t, chatEngine(t, host), syscall.SIGKILL)
+		signals.Send(t, chatEngine(t, host), syscall.SIGKILL)
 		awaitOutput(fmt.Sprintf(`(?s)(%s +crashed +\d+s .*){%d}`, server, crashes), "history", "chat")
 	}
 	awaitOutput(`problem: `+server+`: its model server of group chat has crashed 3 times(?s:.*)`+planted, "status")

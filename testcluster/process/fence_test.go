@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/proc"
+	"github.com/hastate/hastate/internal/testutil/signals"
 )
 
 // fenced is a cluster with default settings, whose model servers are on loopback behind gates.
@@ -167,11 +168,11 @@ func TestFenceGate(t *testing.T) {
 	t.Run("server frozen", func(t *testing.T) {
 		primary, epoch := f.waitWhole(t, 0)
 		frozen := f.server(t, primary)
-		hit(t, frozen, syscall.SIGSTOP)
+		signals.Send(t, frozen, syscall.SIGSTOP)
 		f.primary(t, f.but(primary)[0], epoch)
 
 		// Silence costs the role. It costs the process only after the prefill timeout.
-		hit(t, frozen, syscall.SIGCONT)
+		signals.Send(t, frozen, syscall.SIGCONT)
 		f.waitWhole(t, epoch)
 		if after := f.pids(t); after != before {
 			t.Errorf("a server that paused was restarted: the processes were %s and are %s", before, after)

@@ -19,7 +19,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/prometheus/procfs"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
@@ -27,6 +26,7 @@ import (
 	"github.com/hastate/hastate/internal/base/proc"
 	"github.com/hastate/hastate/internal/hanode/launch"
 	"github.com/hastate/hastate/internal/testutil/memdir"
+	"github.com/hastate/hastate/internal/testutil/signals"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -86,28 +86,15 @@ func killAtEnd(t *testing.T, p *proc.Process) *proc.Process {
 	return p
 }
 
-// send signals a process. After SIGSTOP it waits until that has stopped, because its threads may run on
-// for milliseconds on a busy machine.
+// send is signals.Send for a process that the test has started.
 func send(t *testing.T, p *proc.Process, sig syscall.Signal) {
 	t.Helper()
 	if err := p.Signal(sig); err != nil {
 		t.Fatal(err)
 	}
 	if sig == syscall.SIGSTOP {
-		eventually(t, "the stop of "+p.Spec.Name, func() error { return threadsHaveStopped(p.Pid()) })
+		signals.AwaitStop(t, p.Pid())
 	}
-}
-
-// threadsHaveStopped returns an error while a thread of a process can still run.
-func threadsHaveStopped(pid int) error {
-	threads, _ := procfs.AllThreads(pid) // a process that has exited has none
-	for _, thread := range threads {
-		stat, err := thread.Stat()
-		if err == nil && stat.State != "T" && stat.State != "Z" {
-			return fmt.Errorf("thread %d is in state %s", thread.PID, stat.State)
-		}
-	}
-	return nil
 }
 
 func kill(t *testing.T, ps ...*proc.Process) {

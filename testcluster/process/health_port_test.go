@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/hastate/hastate/internal/testutil/signals"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -27,7 +28,7 @@ func TestHealthPort_QuotesNoServer(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, h.id), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	hit(t, r.server(t, h), syscall.SIGKILL)
+	signals.Send(t, r.server(t, h), syscall.SIGKILL)
 
 	eventually(t, "status quotes the server", func() error {
 		request := &pb.StatusRequest{AskOthers: true, WithOutput: true}

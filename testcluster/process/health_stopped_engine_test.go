@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/testutil/gguf"
+	"github.com/hastate/hastate/internal/testutil/signals"
 )
 
 const (
@@ -233,7 +234,7 @@ func suspend(t *testing.T, pid int) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	hit(t, pid, syscall.SIGSTOP)
+	signals.Send(t, pid, syscall.SIGSTOP)
 	t.Cleanup(func() { _ = process.Kill() }) // its node may have killed it
 }
 

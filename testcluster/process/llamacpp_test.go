@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/testutil/gguf"
+	"github.com/hastate/hastate/internal/testutil/signals"
 )
 
 // llamaServerPath is the real thing.
@@ -216,7 +217,7 @@ func (l *llamas) resumed(t *testing.T, route string) string {
 	h, epoch := l.primary(t, l.hosts[0], 0)
 	answer := greedy.background(t, tokens)
 	begun := time.Now()
-	hit(t, l.server(t, h), syscall.SIGKILL)
+	signals.Send(t, l.server(t, h), syscall.SIGKILL)
 	got := <-answer
 	if got.err != nil || !got.done || got.text != want.text {
 		t.Errorf("got %+v, %v\nwant %+v", got, got.err, want)
@@ -231,7 +232,7 @@ func (l *llamas) serverStopped(t *testing.T) string {
 	h, epoch := l.primary(t, l.hosts[0], 0)
 	answer := l.unresumed(t)
 	begun := time.Now()
-	hit(t, l.server(t, h), syscall.SIGTERM)
+	signals.Send(t, l.server(t, h), syscall.SIGTERM)
 	outcome := l.replaced(t, h, epoch, begun, realSlack)
 	if cut := <-answer; cut.err == nil {
 		t.Errorf("%+v, want an answer that was cut", cut)
@@ -255,13 +256,13 @@ func (l *llamas) engineFrozenAtWork(t *testing.T) string {
 func (l *llamas) engineFrozen(t *testing.T) string {
 	h, epoch := l.primary(t, l.hosts[0], 0)
 	begun := time.Now()
-	hit(t, l.pid(t, h, l.parts[1]), syscall.SIGSTOP)
+	signals.Send(t, l.pid(t, h, l.parts[1]), syscall.SIGSTOP)
 	return l.replaced(t, h, epoch, begun, llamaHang+realSlack)
 }
 
 func (l *llamas) engineKilled(t *testing.T) string {
 	h, epoch := l.primary(t, l.hosts[0], 0)
 	begun := time.Now()
-	hit(t, l.pid(t, h, l.parts[1]), syscall.SIGKILL)
+	signals.Send(t, l.pid(t, h, l.parts[1]), syscall.SIGKILL)
 	return l.replaced(t, h, epoch, begun, realSlack)
 }

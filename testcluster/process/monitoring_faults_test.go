@@ -21,6 +21,7 @@ import (
 	"github.com/hastate/hastate/internal/fleet/provision"
 	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/security/pki"
+	"github.com/hastate/hastate/internal/testutil/signals"
 )
 
 // alertFaults has a fault for each shipped alert. Each row gets a fleet of its own.
@@ -162,7 +163,7 @@ func (f *watchedFleet) freezeHosts(count int) (thaw func()) {
 	pids := f.nodePids(fmt.Sprintf(`127\.0\.\d+\.[1-%d]\S*`, count))
 	signal := func(sig syscall.Signal) {
 		for _, pid := range pids {
-			hit(f.t, pid, sig)
+			signals.Send(f.t, pid, sig)
 		}
 	}
 	thaw = func() { signal(syscall.SIGCONT) }
@@ -241,12 +242,12 @@ func (f *watchedFleet) markDiverged() {
 	id := f.hosts[0]
 	dataDir := filepath.Join(f.dir, provision.LocalDataDir, "nodes", id)
 	write("diverged.json", `{"evidence": "its state differs"}`)(f.t, dataDir)
-	hit(f.t, f.nodePids(id)[0], syscall.SIGKILL)
+	signals.Send(f.t, f.nodePids(id)[0], syscall.SIGKILL)
 }
 
 // restartAsLeader kills a node, which `hactl up` starts again, and makes it the leader.
 func (f *watchedFleet) restartAsLeader(id string) {
-	hit(f.t, f.nodePids(id)[0], syscall.SIGKILL)
+	signals.Send(f.t, f.nodePids(id)[0], syscall.SIGKILL)
 	f.requestUntil(`changes(process_start_time_seconds[5m]) > 0 and hastate_ready == 1`, noticeTimeout)
 	f.hactl("leader", "transfer", "--to", id)
 }

@@ -22,6 +22,7 @@ import (
 
 	"github.com/hastate/hastate/internal/base/proc"
 	"github.com/hastate/hastate/internal/testutil/gguf"
+	"github.com/hastate/hastate/internal/testutil/signals"
 )
 
 // ollamaPath is the real thing.
@@ -214,7 +215,7 @@ func (o *ollamas) runnerFrozen(t *testing.T) string {
 // freeze stops the runner behind a server that goes on to answer.
 func (o *ollamas) freeze(t *testing.T, h *host, epoch uint64) string {
 	begun := time.Now()
-	hit(t, o.pid(t, h, ollamaRunner), syscall.SIGSTOP)
+	signals.Send(t, o.pid(t, h, ollamaRunner), syscall.SIGSTOP)
 	//nolint:noctx // it answers at once, or the test is wrong
 	resp, err := http.Get("http://" + o.apis[h.id] + "/api/ps")
 	if err != nil {
@@ -234,7 +235,7 @@ func (o *ollamas) runnerKilled(t *testing.T) string {
 	const long = 2000
 	answer := o.background(t, long)
 	begun := time.Now()
-	hit(t, runner, syscall.SIGKILL)
+	signals.Send(t, runner, syscall.SIGKILL)
 	(<-answer).whole(t, long)
 	const tokens = 10
 	o.speak(within(t), o.hosts[0], tokens, nil).whole(t, tokens)
@@ -253,7 +254,7 @@ func (o *ollamas) runnerLost(t *testing.T) string {
 		t.Fatal(err)
 	}
 	begun := time.Now()
-	hit(t, o.pid(t, h, ollamaRunner), syscall.SIGKILL)
+	signals.Send(t, o.pid(t, h, ollamaRunner), syscall.SIGKILL)
 	for range 3 { // no canary is sent so soon after a conversation, so it takes clients to find that
 		o.speak(within(t), o.hosts[0], 10, nil)
 	}

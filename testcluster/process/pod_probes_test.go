@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/testutil/signals"
 )
 
 func awaitProbe(t *testing.T, h *host, path string, want int) {
@@ -41,12 +42,12 @@ func TestPodProbes_DeadServers(t *testing.T) {
 	for _, h := range r.but(primary) {
 		awaitProbe(t, h, "/readyz?budget=true", http.StatusOK)
 		awaitProbe(t, h, "/metrics/server", http.StatusOK)
-		hit(t, r.server(t, h), syscall.SIGKILL)
+		signals.Send(t, r.server(t, h), syscall.SIGKILL)
 		awaitProbe(t, h, "/readyz?budget=true", http.StatusServiceUnavailable)
 		awaitProbe(t, h, "/metrics/server", http.StatusBadGateway)
 	}
 	// With no server left to protect, the gates return to the Service.
-	hit(t, r.server(t, primary), syscall.SIGKILL)
+	signals.Send(t, r.server(t, primary), syscall.SIGKILL)
 	for _, h := range r.hosts {
 		awaitProbe(t, h, "/readyz?budget=true", http.StatusOK)
 	}

@@ -21,6 +21,7 @@ import (
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/internal/testutil/signals"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -140,14 +141,6 @@ func (r *realServers) all(t *testing.T, h *host) string {
 		pids = append(pids, r.pid(t, h, part))
 	}
 	return fmt.Sprint(pids)
-}
-
-// hit sends a signal to a process.
-func hit(t *testing.T, pid int, sig syscall.Signal) {
-	t.Helper()
-	if err := syscall.Kill(pid, sig); err != nil {
-		t.Fatal(err)
-	}
 }
 
 // spoken is an answer as its client has seen it.
@@ -274,7 +267,7 @@ func (r *realServers) serverKilled(t *testing.T) string {
 	h, epoch := r.primary(t, r.hosts[0], 0)
 	last := r.pid(t, h, r.parts[len(r.parts)-1])
 	begun := time.Now()
-	hit(t, r.server(t, h), syscall.SIGKILL)
+	signals.Send(t, r.server(t, h), syscall.SIGKILL)
 	outcome := r.replaced(t, h, epoch, begun, election.Wan.Lease/2) // nobody waits for its end
 	eventually(t, "the end of all its processes", func() error {
 		if lives(last) {
@@ -289,7 +282,7 @@ func (r *realServers) serverFrozen(t *testing.T) string {
 	h, epoch := r.primary(t, r.hosts[0], 0)
 	begun := time.Now()
 	frozen := r.server(t, h)
-	hit(t, frozen, syscall.SIGSTOP)
+	signals.Send(t, frozen, syscall.SIGSTOP)
 	outcome := r.takenOver(t, h, epoch, begun, 3*realTimeout+realSlack)
 
 	// A server that is only silent has its stall.prefill to respond again, and at least two minutes.

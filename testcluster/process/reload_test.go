@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/state/feature"
+	"github.com/hastate/hastate/internal/testutil/signals"
 )
 
 // reloadable is a cluster whose binary and config files can be replaced.
@@ -300,7 +301,7 @@ func TestReload_FromLastRelease(t *testing.T) {
 					t.Fatalf("after %d reloads, the new binary runs as %v", i+1, running)
 				}
 				if primary, epoch := r.waitWhole(t, 0); i < len(r.hosts)-1 {
-					hit(t, r.server(t, primary), syscall.SIGKILL)
+					signals.Send(t, r.server(t, primary), syscall.SIGKILL)
 					r.waitWhole(t, epoch)
 				}
 			}
@@ -406,7 +407,7 @@ func TestReload_Supervision(t *testing.T) {
 	}
 	restarts("a crash of an adopted server", func(server int) {
 		reloadNode(t, h, "")
-		hit(t, server, syscall.SIGKILL)
+		signals.Send(t, server, syscall.SIGKILL)
 	})
 	restarts("a change of the command", func(int) {
 		r.write(t, h.id, strings.Replace(contentOf(t, r.dir, h.id), "'20'", "'21'", 1))
@@ -420,7 +421,7 @@ func TestReload_Supervision(t *testing.T) {
 	})
 	r.install(t, binary)
 	restarts("a reload with the kill fence", func(int) { reloadNode(t, h, "") })
-	hit(t, reloadedFrom(binary)[0], syscall.SIGKILL)
+	signals.Send(t, reloadedFrom(binary)[0], syscall.SIGKILL)
 	if code := ended(t, h.node); code != 128+int(syscall.SIGKILL) {
 		t.Errorf("exit code %d after a crash of the reloaded node", code)
 	}

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/proc"
+	"github.com/hastate/hastate/internal/testutil/signals"
 )
 
 var (
@@ -211,11 +212,11 @@ func (h scriptedHost) inject(t *testing.T, f serverFault) {
 		}
 	case f.engine:
 		for _, pid := range h.held() {
-			hit(t, pid, f.signal)
+			signals.Send(t, pid, f.signal)
 			break
 		}
 	case f.signal != 0:
-		hit(t, h.pid(t), f.signal)
+		signals.Send(t, h.pid(t), f.signal)
 	}
 }
 

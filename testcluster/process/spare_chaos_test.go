@@ -22,6 +22,7 @@ import (
 	"github.com/prometheus/procfs"
 
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/testutil/signals"
 )
 
 var (
@@ -151,6 +152,7 @@ var spareFaults = []spareFault{
 		inject: func(f *spareFleet, node string, _ *streamLoad, _ []int) {
 			for _, pid := range childrenOf(f.nodes[node].Pid()) {
 				_ = syscall.Kill(pid, syscall.SIGSTOP) // so that it cannot clean up
+				signals.AwaitStop(f.t, pid)
 				defer func() { _ = syscall.Kill(pid, syscall.SIGKILL) }()
 			}
 			kill(f.t, f.nodes[node])

@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/hastate/hastate/internal/engine/adapter"
+	"github.com/hastate/hastate/internal/testutil/signals"
 )
 
 // suspendedStandbys waits until both standbys are suspended, eligible and no problem in status.
@@ -61,7 +62,7 @@ func moveAmongSuspended(t *testing.T, r *realServers, mode adapter.Standby) {
 	hactl{t, []string{"--endpoints", strings.Join(r.endpoints(), ",")}}.ok("switchover", "default")
 	primary, epoch := suspendedStandbys(t, r, mode, epoch)
 	served()
-	hit(t, r.server(t, primary), syscall.SIGKILL)
+	signals.Send(t, r.server(t, primary), syscall.SIGKILL)
 	suspendedStandbys(t, r, mode, epoch)
 	served()
 }

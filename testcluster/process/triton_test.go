@@ -12,6 +12,8 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
+
+	"github.com/hastate/hastate/internal/testutil/signals"
 )
 
 var tritonEnv = flag.String("triton-env", "",
@@ -61,7 +63,7 @@ func TestTriton(t *testing.T) {
 	}
 	primary, epoch := r.serving(0)
 	infer()
-	hit(t, r.server(t, primary), syscall.SIGKILL)
+	signals.Send(t, r.server(t, primary), syscall.SIGKILL)
 	infer() // during the failover
 	primary, epoch = r.serving(epoch)
 
@@ -72,10 +74,10 @@ func TestTriton(t *testing.T) {
 	}
 	defer open.Close()
 	pid := r.server(t, primary)
-	hit(t, pid, syscall.SIGTERM)
+	signals.Send(t, pid, syscall.SIGTERM)
 	if next, _ := r.serving(epoch); next == primary {
 		t.Error("the server that is shutting down is the primary again")
 	}
 	infer()
-	hit(t, pid, syscall.SIGKILL) // it fails if the handover waited for the exit
+	signals.Send(t, pid, syscall.SIGKILL) // it fails if the handover waited for the exit
 }

@@ -24,6 +24,7 @@ import (
 
 	"github.com/hastate/hastate/internal/base/proc"
 	"github.com/hastate/hastate/internal/testutil/gguf"
+	"github.com/hastate/hastate/internal/testutil/signals"
 )
 
 var (
@@ -331,9 +332,7 @@ func (f *mixedFleet) switchOver(model workloadModel) {
 func (f *mixedFleet) killServer(host string, model workloadModel) {
 	f.t.Helper()
 	pid := serverPid(f.t, host, model.word)
-	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
-		f.t.Fatal(err)
-	}
+	signals.Send(f.t, pid, syscall.SIGSTOP)
 
 	const rounds = 3
 	want := len(f.results()) + rounds*workersPerWorkload*len(f.models)

@@ -18,6 +18,7 @@ import (
 	"github.com/hastate/hastate/internal/engine/adapter"
 	"github.com/hastate/hastate/internal/engine/preset"
 	"github.com/hastate/hastate/internal/engine/tracker"
+	"github.com/hastate/hastate/internal/testutil/signals"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -206,12 +207,12 @@ func TestAttach_Crash(t *testing.T) {
 	_, found := attachTo(t, s)
 	from := found.until(t, "ready", 0, isReady)
 	first := pid(t, s.dir, "server")
-	signalTo(t, first, 9)
+	signals.Send(t, first, 9)
 	from = found.until(t, "gone by signal 9", from, func(st adapter.Status) bool {
 		return st.Gone && strings.Contains(st.Reason, "signal 9")
 	})
 	from = found.until(t, "ready again", from, isReady)
-	signalTo(t, pidAfter(t, s.dir, "server", first), 9)
+	signals.Send(t, pidAfter(t, s.dir, "server", first), 9)
 	found.until(t, "failed", from, func(st adapter.Status) bool {
 		return st.Gone && st.State == pb.InstanceState_INSTANCE_STATE_FAILED &&
 			strings.Contains(st.Reason, "crash loop")
@@ -397,7 +398,7 @@ func TestAttach_StartedAnew(t *testing.T) {
 	})
 	from := found.until(t, "ready", 0, isReady)
 	e.silent.Store(true)
-	signalTo(t, pid(t, s.dir, "server"), 9)
+	signals.Send(t, pid(t, s.dir, "server"), 9)
 	from = found.until(t, "gone", from, isGone)
 	s.phase(Running, 2)
 	begun := e.looks.Load()
@@ -437,7 +438,7 @@ func TestAttach_LateReport(t *testing.T) {
 	s.phase(Running, 1)
 	found := collect(t, &attached{Instance: adapter, child: s.Child, watchdog: tracker.NewWatchdog(0)})
 	from := found.until(t, "ready", 0, isReady)
-	signalTo(t, pid(t, s.dir, "server"), 9)
+	signals.Send(t, pid(t, s.dir, "server"), 9)
 	from = found.until(t, "gone", from, isGone)
 	wait.Until(t, patience, func() error {
 		if n := adapter.watches.Load(); n < 2 {
@@ -528,7 +529,7 @@ func TestAttach_SlowWatchGetsTheExitReason(t *testing.T) {
 	})
 
 	from := found.until(t, "ready", 0, isReady)
-	signalTo(t, pid(t, s.dir, "server"), 9)
+	signals.Send(t, pid(t, s.dir, "server"), 9)
 	s.phase(Running, 2)
 	resume()
 

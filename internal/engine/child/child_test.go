@@ -21,6 +21,7 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/proc"
 	"github.com/hastate/hastate/internal/hanode/console"
+	"github.com/hastate/hastate/internal/testutil/signals"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
@@ -126,7 +127,7 @@ func TestRun_StopsTheServer(t *testing.T) {
 func TestKill(t *testing.T) {
 	s := run(t, `trap "" TERM; `+escape+idle, func(c *Config) { c.Crashes, c.StopTimeout = 1, time.Millisecond })
 	server, escaped := pid(t, s.dir, "server"), pid(t, s.dir, "escaped")
-	signalTo(t, server, syscall.SIGSTOP)
+	signals.Send(t, server, syscall.SIGSTOP)
 	if err := s.Kill(within(t), "test"); err != nil {
 		t.Fatal(err)
 	}
@@ -234,7 +235,7 @@ func TestRun_WhoseParentsAreKilled(t *testing.T) {
 	t.Run("keeper", func(t *testing.T) {
 		s := run(t, script+`setsid sh -c 'echo $$ > '$DIR'/away; exec sleep 1000' & `+idle, nil)
 		ids := []int{pid(t, s.dir, "server"), pid(t, s.dir, "away"), pid(t, s.dir, "worker")}
-		signalTo(t, pid(t, s.dir, "keeper"), syscall.SIGKILL)
+		signals.Send(t, pid(t, s.dir, "keeper"), syscall.SIGKILL)
 		s.phase(Running, 2)
 		for _, id := range ids {
 			if lives(id) {
@@ -247,8 +248,8 @@ func TestRun_WhoseParentsAreKilled(t *testing.T) {
 		ids := []int{pid(t, dir, "server"), pid(t, dir, "worker")}
 		keeper := pid(t, dir, "keeper")
 		tied(t, ids[0])
-		signalTo(t, cmd.Process.Pid, syscall.SIGSTOP)
-		signalTo(t, keeper, syscall.SIGKILL)
+		signals.Send(t, cmd.Process.Pid, syscall.SIGSTOP)
+		signals.Send(t, keeper, syscall.SIGKILL)
 		_ = cmd.Process.Kill()
 		dead(t, ids...)
 	})

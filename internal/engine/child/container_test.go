@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hastate/hastate/internal/testutil/signals"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
@@ -146,8 +147,8 @@ func TestContainer_NodeIsKilled(t *testing.T) {
 	// answers.
 	node = startNode()
 	second := pidAfter(t, dir, "client", first)
-	signalTo(t, node.Process.Pid, syscall.SIGSTOP)
-	signalTo(t, pid(t, dir, "keeper"), syscall.SIGKILL)
+	signals.Send(t, node.Process.Pid, syscall.SIGSTOP)
+	signals.Send(t, pid(t, dir, "keeper"), syscall.SIGKILL)
 	_ = node.Process.Kill()
 	dead(t, second)
 	awaitContainers(t, dir, second)

@@ -18,6 +18,7 @@ import (
 	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/status/condition"
 	"github.com/hastate/hastate/internal/testutil/gguf"
+	"github.com/hastate/hastate/internal/testutil/signals"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -66,7 +67,7 @@ func TestDaemon_ItsExitRestartsTheServer(t *testing.T) {
 	for range 2 { // the next daemon starts after the next server
 		daemon := startDaemon(t, s.dir)
 		awaitWatch(daemon)
-		signalTo(t, daemon, syscall.SIGKILL)
+		signals.Send(t, daemon, syscall.SIGKILL)
 		dead(t, server)
 		server = pidAfter(t, s.dir, "server", server)
 	}

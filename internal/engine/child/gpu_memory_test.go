@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/hastate/hastate/internal/engine/serverlog"
+	"github.com/hastate/hastate/internal/testutil/signals"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
@@ -80,7 +81,7 @@ func TestStart_WaitsForTheMemoryOfAnExitingProcess(t *testing.T) {
 		}
 	}
 	exiting := startDaemon(t, "none")
-	signalTo(t, exiting, syscall.SIGKILL)
+	signals.Send(t, exiting, syscall.SIGKILL)
 	dead(t, exiting)
 
 	// expectWait lets the node ask three times, and then has a living process in place of the other.
@@ -105,7 +106,7 @@ func TestStart_WaitsForTheMemoryOfAnExitingProcess(t *testing.T) {
 	expectWait(s, 1) // what a former node has left
 
 	show(exiting)
-	signalTo(t, pid(t, s.dir, "keeper"), syscall.SIGKILL)
+	signals.Send(t, pid(t, s.dir, "keeper"), syscall.SIGKILL)
 	expectWait(s, 2)
 }
 

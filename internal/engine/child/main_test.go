@@ -12,7 +12,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -186,11 +185,4 @@ func dead(t *testing.T, ids ...int) {
 		}
 		return nil
 	})
-}
-
-func signalTo(t *testing.T, id int, s syscall.Signal) {
-	t.Helper()
-	if err := syscall.Kill(id, s); err != nil {
-		t.Fatal(err)
-	}
 }

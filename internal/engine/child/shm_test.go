@@ -14,6 +14,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/hastate/hastate/internal/testutil/signals"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
@@ -81,9 +82,9 @@ func expectFile(t *testing.T, path string, want bool) {
 func TestSharedMemory_IsRemovedBeforeTheNextStart(t *testing.T) {
 	t.Parallel()
 	for name, crash := range map[string]func(s *server, server int){
-		"crash":         func(s *server, server int) { signalTo(s.t, server, syscall.SIGBUS) },
+		"crash":         func(s *server, server int) { signals.Send(s.t, server, syscall.SIGBUS) },
 		"kill":          func(s *server, _ int) { _ = s.Kill(s.t.Context(), "it hangs") },
-		"killed keeper": func(s *server, _ int) { signalTo(s.t, pid(s.t, s.dir, "keeper"), syscall.SIGKILL) },
+		"killed keeper": func(s *server, _ int) { signals.Send(s.t, pid(s.t, s.dir, "keeper"), syscall.SIGKILL) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -138,7 +139,7 @@ func TestSharedMemory_AFinishedFileStays(t *testing.T) {
 	index := segmentOf(t, "index")
 	s := run(t, "echo $$ >$DIR/pid; exec "+mapper+" 7 7<>"+index, nil)
 	s.awaitRecord(index, true)
-	signalTo(t, pid(t, s.dir, "pid"), syscall.SIGUSR1)
+	signals.Send(t, pid(t, s.dir, "pid"), syscall.SIGUSR1)
 	s.awaitRecord(index, false)
 	s.stop()
 	expectFile(t, index, true)
@@ -183,7 +184,7 @@ echo $$ >$DIR/pid; exec `+mapper+" 3 4 5 6 8 9", nil)
 
 	// The keeper looks only when the server has opened them all.
 	keeper := pid(t, s.dir, "keeper")
-	signalTo(t, keeper, syscall.SIGSTOP)
+	signals.Send(t, keeper, syscall.SIGSTOP)
 	_ = open("unrelated").Close()
 	_ = open("closed").Close()
 	_ = os.Link(path("linked"), path("link"))
@@ -192,7 +193,7 @@ echo $$ >$DIR/pid; exec `+mapper+" 3 4 5 6 8 9", nil)
 		t.Fatal(err)
 	}
 	pid(t, s.dir, "pid")
-	signalTo(t, keeper, syscall.SIGCONT)
+	signals.Send(t, keeper, syscall.SIGCONT)
 	for _, name := range []string{"shared", "replaced", "own"} {
 		s.awaitRecord(path(name), true)
 	}
