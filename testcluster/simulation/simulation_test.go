@@ -71,9 +71,12 @@ func simulate(t *testing.T, seed uint64) outcome {
 func logFile(dir string, seed uint64) string { return filepath.Join(dir, fmt.Sprint(seed, ".log")) }
 
 func (o outcome) eventLog() string {
+	card := scorecard{}
+	card.add(o.gated.situation, o.gated.samples(), o.twin.samples())
 	return fmt.Sprintf(
-		"%v\n\nThrough gates:\n%s\nDirectly:\n%s",
+		"%v\n%s\nThrough gates:\n%s\nDirectly:\n%s",
 		o.gated.scenario,
+		card.format(classes),
 		o.gated.eventLog(),
 		o.twin.eventLog(),
 	)
