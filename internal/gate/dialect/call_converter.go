@@ -60,10 +60,11 @@ func (r *Request) NewCallConverter(c Continuation, p Prefix, s prefill.Support, 
 	converter := &CallConverter{Via: cmp.Or(c.Via, r.Dialect), request: r, out: w.emitter()}
 	converter.calls = newCallOutput(r, converter.out, interrupted)
 
-	// llama.cpp has a grammar for every call, so a mistake in a continuation is not one that it would have
-	// passed on.
+	// llama.cpp passes on no invalid JSON. Its grammar also forces the required keys, but not with every
+	// template, so a key that each try leaves out is the model's own mistake.
 	hasGrammar := s.Server == prefill.LlamaCpp
-	converter.calls.checksKeys = hasGrammar
+	converter.calls.uniqueKeys = hasGrammar
+	converter.calls.requiredKeys = hasGrammar && !p.LastTry
 	if s.Calls.Raw {
 		converter.reader = newCallReader(r, s.Calls, converter.calls, p.LastTry && !hasGrammar)
 		return converter

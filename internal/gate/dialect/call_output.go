@@ -23,8 +23,10 @@ type callOutput struct {
 	passed int
 	// strict is set if the call's function is.
 	strict bool
-	// checksKeys is set if every call must have the keys that its function requires.
-	checksKeys bool
+	// uniqueKeys is set if no call may have a key twice.
+	uniqueKeys bool
+	// requiredKeys is set if every call must have the keys that its function requires.
+	requiredKeys bool
 	// skips is set once the server makes calls that the request does not allow.
 	skips bool
 }
@@ -62,7 +64,7 @@ func (o *callOutput) endCall() error {
 	if o.strict && !o.request.fitsSchema(name, whole) {
 		return ErrUnusableCall
 	}
-	if o.checksKeys && !o.request.hasRightKeys(name, whole) {
+	if (o.uniqueKeys && repeatsKey(whole)) || (o.requiredKeys && o.request.lacksKey(name, whole)) {
 		return ErrUnusableCall
 	}
 	o.flush()

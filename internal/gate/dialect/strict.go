@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/google/jsonschema-go/jsonschema"
@@ -29,21 +30,24 @@ func (r *Request) fitsSchema(name, arguments string) bool {
 	return err == nil && json.Unmarshal([]byte(arguments), &value) == nil && schema.Validate(value) == nil
 }
 
-// hasRightKeys reports whether arguments have the keys that their function requires, and none twice.
-func (r *Request) hasRightKeys(name, arguments string) bool {
+// repeatsKey reports whether arguments have a key twice.
+func repeatsKey(arguments string) bool {
 	given := map[string]bool{}
 	for key := range gjson.Parse(arguments).ForEach {
 		if given[key.Str] {
-			return false
+			return true
 		}
 		given[key.Str] = true
 	}
-	for _, required := range r.schema(name).Get("required").Array() {
-		if !given[required.Str] {
-			return false
-		}
-	}
-	return true
+	return false
+}
+
+// lacksKey reports whether arguments lack a key that their function requires.
+func (r *Request) lacksKey(name, arguments string) bool {
+	given := gjson.Parse(arguments).Map()
+	return slices.ContainsFunc(r.schema(name).Get("required").Array(), func(required gjson.Result) bool {
+		return !given[required.Str].Exists()
+	})
 }
 
 // resolveSchema returns the checker of a function's arguments. It loads no other documents.

@@ -198,8 +198,11 @@ func (r *Request) isInline(text string, s prefill.Support, post prefill.Post) bo
 }
 
 // IsParseError reports whether a server's error says that the model's output does not follow the
-// template's syntax.
-func IsParseError(message string) bool { return strings.HasPrefix(message, "Failed to parse input") }
+// template's syntax. llama.cpp has changed its words for that.
+func IsParseError(message string) bool {
+	return strings.HasPrefix(message, "Failed to parse input") ||
+		strings.HasPrefix(message, "The model produced output that does not match")
+}
 
 // IsContextError reports whether a server's error says that the prompt leaves no room in the
 // context.

@@ -128,7 +128,12 @@ func TestCalls_TriedAgain(t *testing.T) {
 // A call that no server finishes ends in an error, and its client gets no end.
 func TestCalls_Unfinished(t *testing.T) {
 	want := dialect.ErrUnusableCall
-	for _, events := range []string{callChunks(0, `"}`), callChunks(0, `", "b": 1, "a": 2}`)} {
+	for _, events := range []string{
+		callChunks(0, `" z`),
+		callChunks(0, `", "b": 1, "a": 2}`),
+		`data: {"error":{"code":500,"message":"The model produced output that does not match the expected format"}}` +
+			"\n\n",
+	} {
 		s, _ := callStream(callRequest, continuesCalls, callChunks(0, `{"a": "x`))
 		got, err := "", ErrNextStep
 		for try := 0; try < maxUnusable && errors.Is(err, ErrNextStep) && got == ""; try++ {
@@ -137,6 +142,22 @@ func TestCalls_Unfinished(t *testing.T) {
 		if rest, complete := s.End(nil, true); !errors.Is(err, want) || got != "" || len(rest) > 0 || complete {
 			t.Errorf("%v after %s%s", err, got, rest)
 		}
+	}
+}
+
+// A key that every try leaves out is the model's own mistake.
+func TestCalls_KeyLeftOut(t *testing.T) {
+	s, got := callStream(callRequest, continuesCalls, callChunks(0, `{"a": "x`))
+	for try := 1; try <= maxUnusable; try++ {
+		_, events, err := serve(s, callChunks(0, `"}`))
+		if !errors.Is(err, ErrNextStep) || (events != "" && try < maxUnusable) {
+			t.Fatalf("try %d: %v after %s", try, err, events)
+		}
+		got += events
+	}
+	_, rest, err := serve(s, callsEnd)
+	if client := assemble(got + rest); err != nil || client.arguments != `{"a": "x"}` || len(client.problems) > 0 {
+		t.Errorf("the client has %s, %v", client.summary(), err)
 	}
 }
 
