@@ -27,6 +27,7 @@ import (
 	"github.com/hastate/hastate/internal/peerpb"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	"github.com/hastate/hastate/internal/primary/holder"
+	"github.com/hastate/hastate/internal/primary/rollout"
 	"github.com/hastate/hastate/internal/storage/datadir"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -252,6 +253,8 @@ type groupsSeen struct{ n *Node }
 func (s groupsSeen) Primary(group string) routing.Primary {
 	p := s.n.sighted(group, s.recorded(group))
 	s.n.addOutlook(group, &p)
+	r, _ := s.n.machine.Rollout(group)
+	p.InRollout = rollout.Active(r)
 	return p
 }
 

@@ -161,6 +161,37 @@ func TestGate_WaitsForASlowFirstRequestOrARestart(t *testing.T) {
 	}
 }
 
+func TestGate_KnowsOfARollout(t *testing.T) {
+	t.Parallel()
+	n := opens(t, single(t.TempDir()))
+	defer runs(t, n)()
+
+	propose := func(command *pb.Command) {
+		t.Helper()
+		if _, err := n.proposer.Propose(t.Context(), command); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var versions []*pb.ModelRef
+	for _, version := range []string{"1", "2"} {
+		ref := &pb.ModelRef{Name: "m", Version: version, Digest: "sha256:" + strings.Repeat(version, 64)}
+		register := &pb.RegisterModel{Model: &pb.ModelVersion{Ref: ref}}
+		propose(&pb.Command{Op: &pb.Command_RegisterModel{RegisterModel: register}})
+		versions = append(versions, ref)
+	}
+	group := &pb.ConfigureGroup{Group: "chat", DesiredModel: versions[0]}
+	propose(&pb.Command{Op: &pb.Command_ConfigureGroup{ConfigureGroup: group}})
+	if (groupsSeen{n}).Primary("chat").InRollout {
+		t.Error("it sees a rollout before there is one")
+	}
+
+	start := &pb.StartRollout{Group: "chat", Target: versions[1]}
+	propose(&pb.Command{Op: &pb.Command_StartRollout{StartRollout: start}})
+	if !(groupsSeen{n}).Primary("chat").InRollout {
+		t.Error("it does not see the rollout")
+	}
+}
+
 // Gates know each other as soon as there is a cluster, and again when one was restarted: not only
 // when a greeting is due anyway, since that is what the first request would wait for.
 func TestGates_KnowEachOther(t *testing.T) {

@@ -25,7 +25,15 @@ const maxOtherProbes = 3
 func (r *resumable) mayStreamCall(output dialect.CallOutput) bool {
 	call := r.call
 	cluster := r.gate.cfg.Cluster
+	if cluster.Primary(call.Group).InRollout {
+		return false // the servers of the call's version may be replaced before it ends
+	}
 	others := slices.Concat(cluster.Members(call.Group), cluster.Standbys(call.Group))
+
+	// Outside a pool, the stream cannot choose its server: it goes to the next primary.
+	if successors := cluster.Candidates(call.Group); call.balancing == nil && len(successors) > 0 {
+		others = successors[:1]
+	}
 
 	couldRepeat := call.Fallback != nil && call.Fallback.URL() != ""
 	for _, node := range others {

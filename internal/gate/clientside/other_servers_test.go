@@ -45,8 +45,16 @@ func (s *callServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusServiceUnavailable)
 	case r.URL.Path == gatetest.ChatPath:
 		s.generate(w, r, body.Get("messages.1.content").Str)
+	default:
+		answerCallProbe(w, r, body, s.old)
+	}
+}
+
+// answerCallProbe responds to a request that generates nothing. An old server renders no prompts.
+func answerCallProbe(w http.ResponseWriter, r *http.Request, body gjson.Result, old bool) {
+	switch {
 	case r.Method == http.MethodGet:
-	case r.URL.Path != "/apply-template" || s.old:
+	case r.URL.Path != "/apply-template" || old:
 		http.NotFound(w, r)
 	case body.Get("add_generation_prompt").Bool() && body.Get("continue_final_message").Bool():
 		w.WriteHeader(http.StatusBadRequest)
@@ -62,13 +70,15 @@ func (s *callServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
+// sendCall sends a chunk with these fields of a call's function.
+func sendCall(w http.ResponseWriter, r *http.Request, function string) {
+	const chunk = `data: {"choices":[{"delta":{"tool_calls":[{"index":0,"id":"c","function":{%s}}]}}]}` + "\n\n"
+	gatetest.Respond(w, r, "text/event-stream", fmt.Sprintf(chunk, function))
+}
+
 func (s *callServer) generate(w http.ResponseWriter, r *http.Request, written string) {
-	send := func(function string) {
-		const chunk = `data: {"choices":[{"delta":{"tool_calls":[{"index":0,"id":"c","function":{%s}}]}}]}` + "\n\n"
-		gatetest.Respond(w, r, "text/event-stream", fmt.Sprintf(chunk, function))
-	}
 	if written == "" {
-		send(`"name":"f","arguments":"{\"a\": \"first"`)
+		sendCall(w, r, `"name":"f","arguments":"{\"a\": \"first"`)
 		wait.Elapse(callPause)
 		if s.dies.Swap(false) {
 			s.down.Store(true)
@@ -76,7 +86,7 @@ func (s *callServer) generate(w http.ResponseWriter, r *http.Request, written st
 		}
 	}
 	if !strings.HasSuffix(written, "</call>") {
-		send(`"arguments":" second\"}"`)
+		sendCall(w, r, `"arguments":" second\"}"`)
 	}
 	gatetest.Respond(w, r, "text/event-stream", gatetest.LastChunks)
 }

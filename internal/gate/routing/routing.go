@@ -49,6 +49,8 @@ type Primary struct {
 	Restarting bool `json:",omitempty"`
 	// AnyRestarting is Restarting, but is also set while there is a primary.
 	AnyRestarting bool `json:",omitempty"`
+	// InRollout is set while a rollout or its way back may replace the version of any server.
+	InRollout bool `json:",omitempty"`
 	// HasSpare is set if the group has a spare, which starts once the group has no server.
 	HasSpare bool `json:",omitempty"`
 	// SpareFailed is set while there is no primary, and a spare of the group cannot start.
