@@ -25,9 +25,28 @@ int32_t llama_decode(struct llama_context *context, struct llama_batch batch) {
   return original(context, batch);
 }
 
-// Returns what follows written in script, ignoring white space.
+// With Kimi and Mistral, llama.cpp puts empty reasoning before any text that it continues.
+static const char *const empty_reasoning[] = {"<think></think>", "[THINK][/THINK]"};
+
+// Returns the length of the empty reasoning with which written begins, unless script does too.
+static size_t added_reasoning(const char *script, const char *written) {
+  for (size_t i = 0; i < sizeof empty_reasoning / sizeof *empty_reasoning; i++) {
+    size_t size = strlen(empty_reasoning[i]);
+    if (strncmp(written, empty_reasoning[i], size) == 0 && strncmp(script, written, size) != 0) {
+      return size;
+    }
+  }
+  return 0;
+}
+
+// Returns what follows written in script, ignoring white space and added reasoning.
 static const char *rest_of(const char *script, const char *written) {
   for (; *written; written++) {
+    size_t added = added_reasoning(script, written);
+    if (added > 0) {
+      written += added - 1;
+      continue;
+    }
     if (isspace((unsigned char)*written)) {
       script += isspace((unsigned char)*script) ? 1 : 0;
       continue;

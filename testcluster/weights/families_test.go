@@ -107,6 +107,9 @@ var untested = map[string]string{
 	"sglang/deepseek": "its own encoder refuses add_generation_prompt, which the probe needs too",
 }
 
+// withoutPath are arguments that lack a required key.
+const withoutPath = `{"text":"Cats purr."}`
+
 // familyWords are one token each, which keeps the responses short.
 var familyWords = regexp.MustCompile(`[A-Za-z]+`).FindAllString(
 	"function functions parameter invoke calls string true false write path text lines txt Say hi to call "+
@@ -280,6 +283,24 @@ func (s *callScene) checkLimit(t *testing.T, body string) {
 	}
 }
 
+// checkMistake loses the server in a call that lacks a required key. The client must get that call if it
+// would without the loss, which the result reports.
+func checkMistake(t *testing.T, r *relay, body string) (passedOn bool) {
+	t.Helper()
+	const path = "/v1/chat/completions"
+	original := r.server(path, body)
+	direct := read(original)
+	want := readCalls(direct.events)
+	if direct.finish != "tool_calls" || want.summary() != "write "+withoutPath {
+		return false
+	}
+	s := &callScene{relay: r, path: path, body: body, original: original, answer: direct, want: want}
+	if result, detail := s.judge(s.cutAfter(s.events[:(want.firstName+want.lastArguments)/2])); result != identical {
+		t.Errorf("a call without a required key: %s: %s", result, detail)
+	}
+	return true
+}
+
 // cutFamily returns one cell of the table.
 func (f family) cutFamily(t *testing.T, name string, own post) string {
 	t.Helper()
@@ -313,7 +334,7 @@ func (f family) cutFamily(t *testing.T, name string, own post) string {
 			state = "buffered"
 			t.Errorf("%s: the calls are buffered", path)
 		}
-		scene.cutEverywhere(t, scene.want.firstName, results)
+		scene.cutEverywhere(t, 1, results)
 		scene.checkLimit(t, request(scene.output*2/3))
 	}
 	if f.strict && name != sglang { // its grammar refuses the tokens of the script
@@ -323,7 +344,12 @@ func (f family) cutFamily(t *testing.T, name string, own post) string {
 		if !scene.streams() {
 			t.Error("a strict call is buffered")
 		}
-		scene.cutEverywhere(t, scene.want.firstName, results)
+		scene.cutEverywhere(t, 1, results)
+	}
+
+	mistake := []string{f.say(t, name, server, []string{withoutPath})}
+	if !checkMistake(t, r, details.Replace(callRequest("/v1/chat/completions", mistake, 200))) {
+		state += "; the server itself sends no call without a required key"
 	}
 
 	cuts := results[identical] + results[otherCalls] + results[wrongCall] + results[failed]
