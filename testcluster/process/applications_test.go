@@ -53,6 +53,15 @@ func TestApplications(t *testing.T) {
 		_, command := scriptedVLLM.prepare(t)
 		testApplications(t, "vllm", command)
 	})
+	t.Run("deepseek", func(t *testing.T) {
+		server := scriptedVLLM
+		server.family = `{"template": "deepseekv4_1_flash.jinja", "end": "<｜end▁of▁sentence｜>",
+			"special": ["<｜User｜>", "<｜Assistant｜>", "｜DSML｜"]}`
+		server.flags = "--enforce-eager --enable-auto-tool-choice --reasoning-parser deepseek_v41 " +
+			"--tool-call-parser deepseek_v41"
+		_, command := server.prepare(t)
+		testApplications(t, "vllm", command)
+	})
 }
 
 // agentLlama returns the command of a llama-server that writes its pid as a scripted server does.

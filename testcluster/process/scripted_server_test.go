@@ -36,6 +36,8 @@ type scriptedServer struct {
 	name, title string // of the preset, and in the manual
 	env         *string
 	variables   []string
+	// family is the last argument of make_model.py. It is empty for Qwen3.
+	family string
 	// modelFlag precedes the model's directory, and flags follow it.
 	modelFlag []string
 	flags     string
@@ -143,7 +145,7 @@ func (s scriptedServer) prepare(t *testing.T) (version string, command []string)
 		}
 		return strings.TrimSpace(r.stdout)
 	}
-	runPython(rig+"/make_model.py", model)
+	runPython(rig+"/make_model.py", model, cmp.Or(s.family, "{}"))
 	version = runPython("-c", "import importlib.metadata as m; print(m.version('"+s.name+"'))")
 	forks := start(t, proc.Spec{
 		Name: "fork server",

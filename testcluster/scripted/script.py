@@ -4,6 +4,8 @@
 The keywords and responses are those of gguf.Scripted and gguf.Agent, so the same clients run on every server. Like a
 model, the script continues a response that ends the prompt, and otherwise starts over.
 
+With DeepSeek's template, a coding agent gets its call in that syntax.
+
 A message that ends with "#dictate CALLS" makes the tool calls in that JSON list.
 
 A prompt with "#say HEX#" goes on with the text that HEX encodes, in any chat template. That text begins with the rest
@@ -26,6 +28,8 @@ from tokenizers import Tokenizer
 
 ASSISTANT = "<|im_start|>assistant\n"
 END = "<|im_end|>"
+BAR = "\N{FULLWIDTH VERTICAL LINE}"
+DEEPSEEK_ASSISTANT = f"<{BAR}Assistant{BAR}>"
 PASSAGES = ("text", "thought", "json", "arg", "intro")
 WORDS = 12
 STEP_SECONDS = float(os.environ.get("SCRIPT_STEP_SECONDS", "0.01"))
@@ -45,6 +49,13 @@ def tool_call(name: str, arguments: Mapping[str, object], *, tagged: bool = Fals
     return f"<tool_call>\n<function={name}>\n{parameters}</function>\n</tool_call>"
 
 
+def deepseek_call(name: str, key: str, value: str) -> str:
+    """Returns a call with one string in the syntax of DeepSeek V4.1."""
+    mark = f"{BAR}DSML{BAR}"
+    parameter = f'<{mark} parameter name="{key}" string="true">{value}</{mark} parameter>'
+    return f'\n<{mark} calls>\n<{mark} invoke name="{name}">\n{parameter}\n</{mark} invoke>\n</{mark} calls>'
+
+
 def compose(prompt: str) -> tuple[str, str]:
     """Returns the reasoning and the answer that the keywords in the prompt select."""
     if dictated := re.search(r"#dictate (.*?)<\|im_end", prompt):
@@ -52,10 +63,12 @@ def compose(prompt: str) -> tuple[str, str]:
         calls = [tool_call(call["name"], call["arguments"], tagged=tagged) for call in json.loads(dictated[1])]
         return ("thought1", "\n".join(["intro1", *calls])) if "#reason" in prompt else ("", "\n".join(calls))
     if shell := re.search(r'"name": "(Bash|bash|exec_command|run_shell_command)"', prompt):
-        if "<tool_response>" in prompt:
+        if "<tool_response>" in prompt or f"{BAR}><tool_result>" in prompt:
             return "", passage("text")
         argument = "cmd" if shell[1] == "exec_command" else "command"
-        call = tool_call(shell[1], {argument: f"echo {passage('arg')} >>out.txt"})
+        command = f"echo {passage('arg')} >>out.txt"
+        is_deepseek = f"{BAR}DSML{BAR}" in prompt
+        call = deepseek_call(shell[1], argument, command) if is_deepseek else tool_call(shell[1], {argument: command})
         return passage("thought"), f"{passage('intro')}\n{call}"
     call = tool_call("record", {"words": f" {passage('arg')}"})
     if "#result" in prompt:
@@ -84,7 +97,7 @@ def plan(prompt: str) -> tuple[str, str]:
     if said := re.search(r"#say ([0-9a-f]+)#", prompt):
         rest = remainder(bytes.fromhex(said[1]).decode(), prompt[said.end() :])
         return ("mismatch", "mismatch") if rest is None else (rest, rest)
-    head, header, written = prompt.rpartition(ASSISTANT)
+    head, header, written = prompt.rpartition(DEEPSEEK_ASSISTANT if DEEPSEEK_ASSISTANT in prompt else ASSISTANT)
     reasoning, answer = compose(head if header else prompt)
     whole = f"<think>\n{reasoning}\n</think>\n\n{answer}"
     if not header:  # a completion
