@@ -139,6 +139,8 @@ type callScene struct {
 	original   response
 	answer
 	want *callClient
+	// addedInput is how many tokens the server adds to the input if it continues the text before the calls.
+	addedInput int
 }
 
 func newCallScene(t *testing.T, r *relay, path string, turns []string) *callScene {
@@ -223,7 +225,8 @@ func (s *callScene) judge(got resumed) (result, detail string) {
 	const tolerance = 4
 	same := client.summary() == s.want.summary()
 	hasOwnUsage := got.live < len(s.events)-2 // or only the closing events were lost
-	countsFit := got.input == s.input && max(got.output-s.output, s.output-got.output) <= tolerance
+	inputFits := got.input == s.input || (got.live < s.want.firstName && got.input == s.input+s.addedInput)
+	countsFit := inputFits && max(got.output-s.output, s.output-got.output) <= tolerance
 	client.require(!same || !hasOwnUsage || countsFit,
 		"its usage is %d+%d, not %d+%d", got.input, got.output, s.input, s.output)
 	switch {

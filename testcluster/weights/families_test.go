@@ -40,10 +40,14 @@ type family struct {
 	vllm, sglang string
 	// vllmFlags are further flags that vLLM needs for the template.
 	vllmFlags string
+	// forSGLang is nil unless SGLang's grammar needs other white space than the template has.
+	forSGLang *strings.Replacer
 	// single is set if a response has one call.
 	single bool
 	// llamaSingle is set if llama.cpp's grammar allows only one.
 	llamaSingle bool
+	// llamaAdds is how many tokens of empty reasoning llama.cpp puts before text that it continues.
+	llamaAdds int
 	// noText is set if the template has no text before calls.
 	noText bool
 	// strict is set if a strict function is tested too.
@@ -51,7 +55,10 @@ type family struct {
 }
 
 var families = []family{
-	{name: "qwen3", template: "qwen3", end: "<|im_end|>", vllm: "hermes qwen3", sglang: "qwen qwen3", strict: true},
+	{
+		name: "qwen3", template: "qwen3", end: "<|im_end|>", vllm: "hermes qwen3", sglang: "qwen qwen3", strict: true,
+		forSGLang: strings.NewReplacer(`"name": `, `"name":`, `"arguments": `, `"arguments":`),
+	},
 	{name: "qwen3.6", template: "qwen3_6", end: "<|im_end|>", vllm: "qwen3_coder qwen3", sglang: "qwen3_coder qwen3"},
 	{
 		name: "glm", template: "glm4_7", end: "<|observation|>", vllm: "glm47 glm47", sglang: "glm47 glm45",
@@ -68,6 +75,7 @@ var families = []family{
 	},
 	{
 		name: "kimi", template: "moonshotai-Kimi-K2", end: "<|im_end|>", vllm: "kimi_k2", sglang: "kimi_k2",
+		llamaAdds: 2,
 		vllmFlags: "--chat-template-content-format string",
 		special: "<|im_assistant|> <|im_middle|> <|tool_calls_section_begin|> <|tool_calls_section_end|> " +
 			"<|tool_call_begin|> <|tool_call_argument_begin|> <|tool_call_end|>",
@@ -81,7 +89,8 @@ var families = []family{
 	},
 	{
 		name: "mistral", template: "mistral_large_4", end: "</s>", vllm: "mistral", sglang: "mistral",
-		special: "[INST] [/INST] [THINK] [/THINK] [TOOL_CALLS] [ARGS]",
+		llamaAdds: 2,
+		special:   "[INST] [/INST] [THINK] [/THINK] [TOOL_CALLS] [ARGS]",
 	},
 	{
 		name: "llama", template: "meta-llama-Llama-3.3-70B-Instruct", end: "<|eot_id|>", single: true,
@@ -102,9 +111,13 @@ var families = []family{
 
 // untested has the cells that the script cannot drive, with the cause.
 var untested = map[string]string{
-	"vllm/gpt-oss":    "the server needs the model's own vocabulary",
-	"sglang/gpt-oss":  "its parser does not read a call as the template renders it",
-	"sglang/deepseek": "its own encoder refuses add_generation_prompt, which the probe needs too",
+	"vllm/gpt-oss":   "the server needs the model's own vocabulary",
+	"sglang/gpt-oss": "the server needs the model's own vocabulary",
+}
+
+// buffered has the cells whose calls do not stream, with the cause.
+var buffered = map[string]string{
+	"sglang/deepseek": "the server sends only whole calls, and its own encoder refuses a sample of the probe",
 }
 
 // withoutPath are arguments that lack a required key.
@@ -218,7 +231,9 @@ func (f family) say(t *testing.T, name string, server post, arguments []string) 
 	const user = "Go on"
 	render := func(more ...object) string {
 		request := object{"model": model, "messages": append([]object{{"role": "user", "content": user}}, more...)}
-		request["add_generation_prompt"] = len(more) == 0
+		if len(more) == 1 {
+			request["add_generation_prompt"] = false
+		}
 		var res response
 		if name == llamaCpp {
 			res = server("/apply-template", encode(request))
@@ -247,12 +262,16 @@ func (f family) say(t *testing.T, name string, server post, arguments []string) 
 		message["reasoning"] = "Hmm."
 	}
 	messages := []object{message}
-	if name == llamaCpp { // it would take a final message for one to continue
+	// llama.cpp would continue a final message, and SGLang's own encoder for DeepSeek renders none.
+	if name == llamaCpp || (name == sglang && f.name == "deepseek") {
 		messages = append(messages, object{"role": "tool", "tool_call_id": "call00000", "content": "Done"})
 	}
 	prompt, whole := render(), render(messages...)
 	if !strings.HasPrefix(whole, prompt) {
 		t.Fatalf("the response %q does not follow the prompt %q", whole, prompt)
+	}
+	if name == sglang && f.forSGLang != nil {
+		whole = f.forSGLang.Replace(whole)
 	}
 	return "#say " + hex.EncodeToString([]byte(whole+f.end)) + "#"
 }
@@ -271,13 +290,18 @@ func linesSchema(server string) string {
 func (s *callScene) checkLimit(t *testing.T, body string) {
 	t.Helper()
 	limited := &callScene{relay: s.relay, path: s.path, body: body, original: s.relay.server(s.path, body)}
-	events := read(limited.original).events
+	direct := read(limited.original)
+	events := direct.events
 	first := readCalls(events).firstArguments
 	if first == 0 || first >= len(events)-6 {
 		return // the server sends arguments only at their end
 	}
 	got := limited.cutAfter(events[:first+1])
 	atLimit := slices.Contains([]string{"length", "max_tokens", "response.incomplete"}, got.finish)
+	if direct.finish == "response.completed" && got.finish == direct.finish {
+		// llama.cpp reports no limit in this API, and so the gate sees none between two calls.
+		atLimit = readCalls(got.events).summary() == readCalls(events).summary()
+	}
 	if problems := readCalls(got.events).problems; got.failure != "" || !atLimit || len(problems) > 0 {
 		t.Errorf("%s: at its limit, a call ends with %q, %s%v", s.path, got.finish, got.failure, problems)
 	}
@@ -326,18 +350,25 @@ func (f family) cutFamily(t *testing.T, name string, own post) string {
 
 	results := map[string]int{}
 	state := "live"
+	cause, isBuffered := buffered[name+"/"+f.name]
+	if isBuffered {
+		state = "buffered: " + cause
+	}
 	for _, path := range []string{"/v1/chat/completions", "/v1/messages", "/v1/responses"} {
 		request := func(limit int) string { return details.Replace(callRequest(path, turns, limit)) }
 		scene := newSceneOf(t, r, path, request(700))
+		if name == llamaCpp {
+			scene.addedInput = f.llamaAdds
+		}
 		t.Logf("%s has %d events with the calls\n%s", path, len(scene.events), scene.want.summary())
-		if !scene.streams() {
-			state = "buffered"
-			t.Errorf("%s: the calls are buffered", path)
+		if live := scene.streams(); live == isBuffered {
+			state = "FAILED"
+			t.Errorf("%s: the calls are live: %v", path, live)
 		}
 		scene.cutEverywhere(t, 1, results)
 		scene.checkLimit(t, request(scene.output*2/3))
 	}
-	if f.strict && name != sglang { // its grammar refuses the tokens of the script
+	if f.strict && !isBuffered {
 		const path = "/v1/chat/completions"
 		body := strings.Replace(callRequest(path, turns, 700), `"name":"write"`, `"name":"write","strict":true`, 1)
 		scene := newSceneOf(t, r, path, details.Replace(body))
