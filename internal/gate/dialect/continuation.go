@@ -250,13 +250,36 @@ func (r *Request) extendWithTags(p Prefix, s prefill.Support, post prefill.Post)
 	if err != nil {
 		return c, err
 	}
-	c.Body = []byte(r.withOutput(api, body, p, s))
+	body = r.withOutput(api, body, p, s)
+	if added != nil && r.needsGrammarForText(raw, s) {
+		body = withoutThinking(body, added.prompt)
+	}
+	c.Body = []byte(body)
 	if added != nil {
 		c.Tokens = added.tokens
 	} else {
 		c.Tokens = tokenCounter(gjson.Get(body, "model"), post)(raw)
 	}
 	return c, nil
+}
+
+// needsGrammarForText reports whether SGLang may expect reasoning after raw output that has closed it. With
+// tools, it can have a grammar for the whole response. That begins inside the reasoning which the prompt has
+// opened, and so forbids calls and the end of the response.
+func (r *Request) needsGrammarForText(raw string, s prefill.Support) bool {
+	promptOpens := s.Open == "" && s.Close != ""
+	closed := strings.Contains(raw, strings.TrimSpace(s.Close))
+	return s.Server == prefill.SGLang && r.Tools && promptOpens && closed && !r.content().media
+}
+
+// withoutThinking tells SGLang that no reasoning follows. That would change the prompt, so it gets the tokens.
+func withoutThinking(chat, prompt string) string {
+	arguments := "{}"
+	if given := gjson.Get(chat, "chat_template_kwargs"); given.IsObject() {
+		arguments = given.Raw
+	}
+	chat = set(chat, "chat_template_kwargs", set(arguments, "enable_thinking", "false"))
+	return set(chat, "input_ids", prompt)
 }
 
 // rawOutput returns parsed output as the model generated it.

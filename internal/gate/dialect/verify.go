@@ -25,6 +25,8 @@ type addition struct {
 	text   string
 	// tokens is 0 on llama.cpp, which renders only text.
 	tokens int
+	// prompt is the JSON list of all of the continuation's tokens. It is empty on llama.cpp.
+	prompt string
 }
 
 // compare renders a chat request and its continuation. It returns changedPrompt unless the second
@@ -59,6 +61,7 @@ func compare(server prefill.Server, chat, continued string, post prefill.Post) (
 			return nil, err
 		}
 		added.tokens = len(b) - len(a)
+		added.prompt = second.Get("tokens").Raw
 	}
 	if !prefill.Keeps(after, before) {
 		return nil, changedPrompt
