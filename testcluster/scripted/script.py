@@ -95,7 +95,9 @@ def remainder(script: str, written: str) -> str | None:
 def plan(prompt: str) -> tuple[str, str]:
     """Returns the text to generate after prompt, and the whole answer without its reasoning."""
     if said := re.search(r"#say ([0-9a-f]+)#", prompt):
-        rest = remainder(bytes.fromhex(said[1]).decode(), prompt[said.end() :])
+        # On SGLang, the gate closes the reasoning before text even if there was none.
+        written = prompt[said.end() :].replace("[THINK][/THINK]", "")
+        rest = remainder(bytes.fromhex(said[1]).decode(), written)
         return ("mismatch", "mismatch") if rest is None else (rest, rest)
     head, header, written = prompt.rpartition(DEEPSEEK_ASSISTANT if DEEPSEEK_ASSISTANT in prompt else ASSISTANT)
     reasoning, answer = compose(head if header else prompt)
