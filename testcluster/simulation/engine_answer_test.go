@@ -21,7 +21,7 @@ type response struct {
 	first int
 	// end is the index after its last token.
 	end int
-	// garbled is set if each token is an exclamation mark.
+	// garbled is set if each token is an exclamation mark, and each number of a vector 0.
 	garbled bool
 }
 
@@ -77,6 +77,9 @@ func (e *engine) generate(w http.ResponseWriter, r *http.Request, request *engin
 		w.WriteHeader(http.StatusInternalServerError)
 		fmt.Fprint(w, `{"error":{"message":"CUDA error","type":"InternalServerError","code":500}}`)
 		return
+	case wrong == voidVectors:
+		res.record(func(d *delivery) { d.garbled = true })
+		res.garbled = true
 	case res.path == embeddingsPath: // the other defects concern text
 	case wrong == emptyAnswers:
 		res.record(func(d *delivery) { d.garbled = true })
@@ -150,7 +153,11 @@ func (r *response) writeWhole() {
 	case speechPath:
 		fmt.Fprintf(r, `{"text":%q}`, text)
 	case embeddingsPath: // the text lets the client check the response
-		fmt.Fprintf(r, `{"data":[{"index":0,"embedding":[0.6,0.8],"text":%q}],"usage":{"prompt_tokens":6}}`, text)
+		vector := "[0.6,0.8]"
+		if r.garbled {
+			vector = "[0,0]"
+		}
+		fmt.Fprintf(r, `{"data":[{"index":0,"embedding":%s,"text":%q}],"usage":{"prompt_tokens":6}}`, vector, text)
 	case responsesPath:
 		fmt.Fprint(r, r.completed())
 	case completionsPath:

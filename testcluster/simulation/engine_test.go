@@ -241,7 +241,8 @@ func (e *engine) schedule() (takes time.Duration, busy bool) {
 	slotsPerRank := e.slots / e.run.engine.rankCount()
 	slices.SortStableFunc(e.waiting, func(a, b *sequence) int { return a.priority - b.priority })
 	e.waiting = slices.DeleteFunc(e.waiting, func(q *sequence) bool {
-		if taken[q.rank] >= slotsPerRank || e.stall.hung[q.rank] || !e.admissible(q.model, q.rank) {
+		isStuck := q.constrained && e.defect.kind == stuckGrammars
+		if isStuck || taken[q.rank] >= slotsPerRank || e.stall.hung[q.rank] || !e.admissible(q.model, q.rank) {
 			q.queued = true
 			return false
 		}

@@ -40,7 +40,7 @@ func TestScorecard(t *testing.T) {
 	for _, class := range classes {
 		t.Run(class, func(t *testing.T) { card.measure(t, class, committed[class]) })
 	}
-	t.Log(card.format(classes))
+	t.Log(card.format(slices.Concat(classes, situationNames())))
 
 	if *update {
 		if slices.ContainsFunc(classes, func(class string) bool { return card[class] == nil }) {

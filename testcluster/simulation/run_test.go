@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/engine/child"
 	"github.com/hastate/hastate/internal/testutil/memnet"
 )
 
@@ -61,6 +62,8 @@ type run struct {
 	// sums has the figures that are counted as the run goes.
 	sums       map[string]float64
 	violations []violation
+	// longestBroken is the longest time that noteBroken has got.
+	longestBroken time.Duration
 }
 
 func (r *run) now() time.Duration { return time.Since(r.zero) }
@@ -133,11 +136,13 @@ func (r *run) inject(f fault, a access) {
 	case hangEngine, hangRank, freeze:
 		e.hang(f.kind)
 		r.awaitRestart(e, a.hangLimit())
-	case serverErrors, emptyAnswers, repeatedToken, slowdown:
+	case serverErrors, emptyAnswers, repeatedToken, slowdown, voidVectors, stuckGrammars:
 		e.change(func() { e.defect = defect{kind: f.kind, lasting: r.incurable} })
 		if !r.incurable {
 			r.awaitRestart(e, operatorDelay)
 		}
+	case noStart:
+		r.failStarts(e, f.at+f.length)
 	case refusals:
 		e.change(func() { e.defect = defect{kind: refusals} })
 		r.sleepUntil(f.at + f.length)
@@ -185,7 +190,30 @@ func (r *run) awaitRestart(e *engine, limit time.Duration) {
 	case <-time.After(limit):
 		r.tasks.Go(func() { e.restart(r.engine.restart) })
 	}
-	r.count(brokenTime, (r.now() - began).Seconds())
+	r.noteBroken(r.now() - began)
+}
+
+// failStarts crashes a server, whose starts then fail after a second until a time. It has the pauses of
+// a real node, and returns when the server is back.
+func (r *run) failStarts(e *engine, until time.Duration) {
+	e.stop()
+	rules := child.Restarts{Limit: child.DefaultCrashes, Window: child.DefaultWindow}
+	for {
+		pause, _ := rules.Ended(time.Now(), 1)
+		r.sleepUntil(r.now() + pause)
+		if r.now() >= until {
+			break
+		}
+		r.sleepUntil(r.now() + s)
+	}
+	r.noteBroken(r.now() - until)
+	e.startAfter(r.engine.restart)
+}
+
+// noteBroken records for how long a server has waited for a start that could have helped.
+func (r *run) noteBroken(wait time.Duration) {
+	r.count(brokenTime, wait.Seconds())
+	r.change(func() { r.longestBroken = max(r.longestBroken, wait) })
 }
 
 // route returns an address of target, as seen from a site. The path also fails with the hosts of

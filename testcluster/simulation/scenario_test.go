@@ -159,6 +159,8 @@ type job struct {
 	firstWord int
 	// repeats is set if its right answer is one repeated token.
 	repeats bool
+	// constrained is set if it needs a grammar.
+	constrained bool
 	// fatal is set if it crashes every server that runs it.
 	fatal bool
 	// cancelAfter is when its client loses interest in it, or 0.
@@ -196,6 +198,10 @@ const (
 	emptyAnswers  = "gives empty answers"
 	repeatedToken = "repeats one token"
 	slowdown      = "is 20 times slower"
+	voidVectors   = "returns vectors of zeros"
+	stuckGrammars = "never starts a request that needs a grammar"
+
+	noStart = "crashes, and cannot start for a while"
 
 	refusals = "answers 429 at once"
 )

@@ -29,6 +29,7 @@ func (c Config) trackerConfig() tracker.Config {
 	return tracker.Config{
 		Limits:       limits,
 		TrustsCanary: c.Canary.Path != "" || c.Server != nil || kinds.Of(c.Kind).Generic,
+		Replays:      c.Canary.Interval >= 0 && !c.isOnlyProbed(),
 		OnlyProbed:   c.isOnlyProbed(),
 		SmallCache:   !kinds.Of(c.Kind).PagedCache,
 		Gated:        c.Work != nil && c.Fence == FenceGate,

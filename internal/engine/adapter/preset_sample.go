@@ -63,6 +63,23 @@ func (w *watching) sendSample(ctx context.Context) {
 	})
 }
 
+// sendReplay has a client's request run again if the tracker wants that.
+func (w *watching) sendReplay(ctx context.Context) {
+	if !w.lockForCanary() {
+		return
+	}
+	request := w.tracker.RequestToReplay(time.Now())
+	if request == nil {
+		w.checks.RUnlock()
+		return
+	}
+	w.wg.Go(func() {
+		defect := request.Replay(ctx)
+		w.checks.RUnlock()
+		w.learn(ctx, func(now time.Time) { w.tracker.ReplayEnded(now, defect) })
+	})
+}
+
 // unloadWrongModel has a server that swaps its models unload one whose answers are wrong, if that is due.
 func (w *watching) unloadWrongModel(ctx context.Context) {
 	model := w.tracker.TakeModelToUnload()

@@ -104,6 +104,7 @@ func (a *attached) Watch(ctx context.Context, report func(Status)) error {
 		w.shareWithPromotions()
 		w.sendCanary(ctx)
 		w.sendSample(ctx)
+		w.sendReplay(ctx)
 		w.rememberBaseline()
 		w.quiet.Store(w.isQuiet(time.Now()))
 

@@ -337,7 +337,7 @@ func (c *Child) Run(ctx context.Context) error {
 	}
 	stopLeading := c.leadWorkers()
 	defer stopLeading()
-	rules := restarts{limit: c.cfg.Crashes, window: c.cfg.Window}
+	rules := Restarts{Limit: c.cfg.Crashes, Window: c.cfg.Window}
 	for ctx.Err() == nil {
 		how, ordered, started := c.live(ctx)
 		if !started {
@@ -368,7 +368,7 @@ func (c *Child) Run(ctx context.Context) error {
 			})
 			continue
 		}
-		wait, loop := rules.ended(time.Now(), rand.Float64()) //nolint:gosec // it is no secret
+		wait, loop := rules.Ended(time.Now(), rand.Float64()) //nolint:gosec // it is no secret
 		c.rest(ctx, how, quote, wait, loop)
 	}
 	return nil

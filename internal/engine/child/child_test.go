@@ -57,28 +57,28 @@ func TestRun_CrashLoop(t *testing.T) {
 }
 
 func TestRestarts(t *testing.T) {
-	r := restarts{limit: 9, window: time.Hour}
+	r := Restarts{Limit: 9, Window: time.Hour}
 	now := time.Now()
 	for i, ms := range []int{500, 1000, 2000, 4000, 8000, 16000, 30000, 30000} {
 		most := time.Duration(ms) * time.Millisecond
-		if wait, loop := r.ended(now, 1); wait != most || loop {
+		if wait, loop := r.Ended(now, 1); wait != most || loop {
 			t.Errorf("end %d: wait %v, %t, want %v", i, wait, loop, most)
 		}
 	}
 	for range 3 {
-		if wait, loop := r.ended(now, 0); wait != 30*time.Second || !loop {
+		if wait, loop := r.Ended(now, 0); wait != 30*time.Second || !loop {
 			t.Errorf("in the loop: %v, %t", wait, loop)
 		}
 	}
-	if wait, loop := r.ended(now.Add(time.Hour), 0); wait != firstWait/2 || loop {
+	if wait, loop := r.Ended(now.Add(time.Hour), 0); wait != firstWait/2 || loop {
 		t.Errorf("after the window: %v, %t", wait, loop)
 	}
 }
 
 func TestRestarts_KeepDoublingInACrashLoop(t *testing.T) {
-	r := restarts{limit: DefaultCrashes, window: DefaultWindow}
+	r := Restarts{Limit: DefaultCrashes, Window: DefaultWindow}
 	for i, ms := range []int{500, 1000, 2000, 4000, 8000, 16000, 30000, 30000} {
-		wait, loop := r.ended(time.Now(), 1)
+		wait, loop := r.Ended(time.Now(), 1)
 		if wait != time.Duration(ms)*time.Millisecond || loop != (i+1 >= DefaultCrashes) {
 			t.Errorf("end %d: wait %v, %t", i, wait, loop)
 		}

@@ -3,6 +3,7 @@
 package evidence
 
 import (
+	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -14,6 +15,7 @@ const (
 	Empty    = "empty"
 	Repeated = "one repeated token"
 	Errors   = "server errors"
+	Void     = "vectors without values"
 )
 
 // Defect returns what a broken engine could have done to a text, or "". A healthy model may write
@@ -42,18 +44,34 @@ func Defect(text string) string {
 type Answer struct {
 	// Text is its reasoning and its text.
 	Text string
-	// Tool is set if it calls a tool.
+	// Tool is set if it calls a tool, or has other output than text.
 	Tool bool
+	// Truncated is set if it ends at the request's limit of tokens.
+	Truncated bool
+	// IsVoid is set for a vector of which each number is zero, or no number at all.
+	IsVoid bool
 	// Tokens is the server's count of its tokens, or an estimate.
 	Tokens int
 }
 
 // Defect is the function Defect for an answer.
 func (a Answer) Defect() string {
-	if a.Tool {
+	switch {
+	case a.IsVoid:
+		return Void
+	case a.Tool:
 		return ""
 	}
 	return Defect(a.Text)
+}
+
+// IsUnusable reports whether a defect is worth asking another server. White space is not, nor is an
+// answer that its limit has cut before the first word.
+func (a Answer) IsUnusable() bool {
+	if a.Defect() == Empty {
+		return a.Text == "" && !a.Truncated
+	}
+	return a.Defect() != ""
 }
 
 // Varied reports whether an answer cannot be the beginning of a repetition, as "..." can.
@@ -74,6 +92,7 @@ func ReadAnswer(document []byte) (Answer, bool) {
 		case "choices":
 			found = true
 			answer.add(value.Get("0"))
+			answer.Truncated = value.Get("0.finish_reason").Str == "length"
 		case "message", "content", "output", "response", "thinking":
 			found = true
 			answer.add(value)
@@ -85,6 +104,9 @@ func ReadAnswer(document []byte) (Answer, bool) {
 			if value.Str == "load" || value.Str == "unload" { // Ollama was not asked for text
 				return Answer{}, false
 			}
+			answer.Truncated = value.Str == "length"
+		case "stop_reason", "stop_type", "status":
+			answer.Truncated = slices.Contains([]string{"max_tokens", "limit", "incomplete"}, value.Str)
 		}
 	}
 	if answer.Tokens <= 0 {
@@ -113,8 +135,10 @@ func (a *Answer) addAtDepth(part gjson.Result, depth int) {
 		switch key.Str { // it is empty in a list
 		case "", "message", "content", "text", "reasoning", "reasoning_content", "thinking", "refusal":
 			a.addAtDepth(value, depth-1)
-		case "tool_calls":
+		case "tool_calls", "images":
 			a.Tool = a.Tool || value.Get("0").Exists()
+		case "function_call", "audio":
+			a.Tool = a.Tool || value.IsObject()
 		case "type":
 			a.Tool = a.Tool || value.Str == "tool_use" || strings.HasSuffix(value.Str, "_call")
 		}

@@ -51,3 +51,20 @@ func TestReadAnswer(t *testing.T) {
 		}
 	}
 }
+
+func TestAnswer_IsUnusable(t *testing.T) {
+	for document, want := range map[string]bool{
+		`{"choices":[{"text":"","finish_reason":"stop"}]}`:                 true,
+		`{"choices":[{"text":"!!!!!!!!","finish_reason":"length"}]}`:       true,
+		`{"choices":[{"text":"","finish_reason":"length"}]}`:               false,
+		`{"choices":[{"text":"\n","finish_reason":"stop"}]}`:               false,
+		`{"choices":[{"message":{"content":null,"audio":{"data":"AA"}}}]}`: false,
+		`{"content":[],"stop_reason":"max_tokens"}`:                        false,
+		`{"status":"incomplete","output":[]}`:                              false,
+		`{"response":"","done_reason":"length"}`:                           false,
+	} {
+		if answer, _ := ReadAnswer([]byte(document)); answer.IsUnusable() != want {
+			t.Errorf("%s: got %v", document, !want)
+		}
+	}
+}

@@ -57,7 +57,8 @@ type Work struct {
 	ShouldYield bool
 
 	// BadAnswers counts the server's latest answers that were all empty, one repeated token, a
-	// server error or a missing model. Good answers to requests from before the first wrong text are ignored.
+	// vector without values, a server error or a missing model. Good answers to requests from before the
+	// first wrong one are ignored.
 	BadAnswers int
 	// BadModel is the model in memory that gave the latest of those, at a server that swaps its models.
 	BadModel string
@@ -65,6 +66,12 @@ type Work struct {
 	AwaitsLoad bool
 	// LastFailed is set if the latest answer was a server error.
 	LastFailed bool
+	// LastVoid is set if the latest bad answer was a vector without values.
+	LastVoid bool
+	// Served is the latest small request that it has answered quickly and well, or nil.
+	Served Request
+	// Outdone is what the model's other servers have shown about its failures.
+	Outdone Outdone
 	// Errors is about all of its requests, inference or not.
 	Errors ErrorRun
 	// Streaks grows with each success that follows nine others in a row.
@@ -146,11 +153,11 @@ const (
 type Suspicion struct {
 	// Doubtful is set if new requests are better off at another server. That needs no proof.
 	Doubtful bool
-	// Stuck is how long the server, or one of its engines, has made no progress. It is 0 unless the
-	// server is ejected for that.
+	// Stuck is how long the server, or one of its engines, has made no progress. It is 0 unless its
+	// requests are to be hedged for that.
 	Stuck time.Duration
-	// OnlyStreams is set if that is too short for more than hedging the streams that have had tokens.
-	OnlyStreams bool
+	// Brief is set if that is too short to eject the server.
+	Brief bool
 	// LongestAnswered is the longest wait that has ever ended well on this model.
 	LongestAnswered time.Duration
 	// PartlyIdle is set if one of its engines has no requests while another has a queue. That
@@ -164,6 +171,8 @@ type Suspicion struct {
 	ShouldYield bool
 	// Wrong says what is wrong with its answers. It is empty unless the server is ejected for that.
 	Wrong string
+	// Unreliable says what retries hide about a server that is not ejected, or is empty.
+	Unreliable string
 	// Failing is what the errors of its clients show.
 	Failing Failing
 	// Streaks is Work.Streaks. The server has shown that it works whenever that grows.

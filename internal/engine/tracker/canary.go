@@ -58,6 +58,9 @@ func (t *Tracker) ownRequests() int {
 	if t.samples.running {
 		own++
 	}
+	if t.replays.running {
+		own++
+	}
 	return own
 }
 
@@ -84,14 +87,15 @@ func (t *Tracker) WantsCanary() bool {
 		return false
 	}
 
-	if t.stallNeedsCanary() {
+	if t.stallNeedsCanary() || t.replayNeedsCanary() {
 		return true
 	}
 	if t.state != pb.InstanceState_INSTANCE_STATE_READY {
 		return false
 	}
 	// Clients may cause bad answers all day, so those get few canaries.
-	complaints := t.work.LastFailed && t.clientsComplain(t.canary.sentAt) && !t.within(t.canary.sentAt, t.errorPause())
+	isRested := !t.within(t.canary.sentAt, min(t.cfg.Idle, Defaults.Idle))
+	complaints := t.work.LastFailed && t.clientsComplain(t.canary.sentAt) && isRested
 	return t.fault.code == condition.Errors || t.canary.retest || complaints || t.canaryIsDue()
 }
 
@@ -109,7 +113,9 @@ func (t *Tracker) stallNeedsCanary() bool {
 		return restartIsNear || (t.stall.ejected && !t.work.Busy)
 	}
 	// Counters that stand may only mean that the requests wait for something else, such as a grammar.
-	return restartIsNear || t.stall.ejected || t.countsSteps()
+	limit, isKnown := t.pauseLimit()
+	hedgeIsNear := isKnown && t.stall.length() >= limit/2
+	return restartIsNear || t.stall.ejected || t.countsSteps() || hedgeIsNear
 }
 
 // canaryIsDue reports whether nothing has succeeded for the canary interval, and a canary would not
@@ -165,7 +171,7 @@ func (t *Tracker) CanaryEnded(now time.Time, err error) {
 	case !IsErrorResponse(err):
 	case t.canaryCounts():
 		t.canary.unsupported = ""
-		t.noteFault(condition.Errors, err.Error())
+		t.fault.note(t.now, condition.Errors, err.Error())
 	default:
 		t.CanaryUnsupported(NeverPassed(err))
 	}

@@ -47,7 +47,7 @@ func TestCanary_Errors(t *testing.T) {
 		w := counting(t)
 		w.result = errBroken
 		w.becomes(ejected, 0, 11*second, nil)
-		w.becomes(restarted, 30*second, 41*second, nil)
+		w.becomes(restarted, 9*second, 10*second, nil)
 		w.wantCause(condition.Errors, "Compute error")
 
 		w.NewProcess()
@@ -59,7 +59,7 @@ func TestCanary_Errors(t *testing.T) {
 		w := counting(t)
 		w.hasOthers(false)
 		w.result = errBroken
-		w.becomes(restarted, 30*second, 41*second, nil)
+		w.becomes(restarted, 9*second, 20*second, nil)
 	})
 
 	t.Run("a server without counters gets no longer", func(t *testing.T) {
@@ -67,7 +67,7 @@ func TestCanary_Errors(t *testing.T) {
 		w.readErr = preset.ErrUnsupported
 		w.run(time.Minute, nil)
 		w.result = errBroken
-		w.becomes(restarted, 30*second, 41*second, nil)
+		w.becomes(restarted, 9*second, 20*second, nil)
 	})
 	t.Run("a client's success ends them", func(t *testing.T) {
 		w := counting(t)
@@ -79,10 +79,15 @@ func TestCanary_Errors(t *testing.T) {
 		w := counting(t)
 		w.result = errBroken
 		w.becomes(ejected, 0, 11*second, nil)
-		w.stays(ejected, 20*second, func() {
+		servesOnlyOldStreams := func() {
 			w.streams()
 			w.seen.BadAnswers = suspiciousRun
-		})
+		}
+		w.stays(ejected, 20*second, servesOnlyOldStreams)
+		w.hasOthers(false)
+		w.stays(ejected, time.Hour, servesOnlyOldStreams)
+		w.hasOthers(true)
+		w.becomes(restarted, 0, second, servesOnlyOldStreams)
 	})
 }
 
@@ -95,6 +100,9 @@ func TestCanary_ProvesNothingUnlessItHasPassed(t *testing.T) {
 	w.seen.BadAnswers = suspiciousRun // clients fail too
 	w.seen.LastFailed = true
 	w.becomes(ejected, 0, 11*second, nil)
+	w.stays(ejected, time.Hour, nil) // their requests may be bad
+	w.seen.Outdone.Count = 1
+	w.becomes(restarted, 0, second, nil)
 
 	// The node remembers that it has passed.
 	w = newWorld(t, Config{Limits: Defaults})

@@ -150,6 +150,8 @@ func (t *Tracker) whyRestart() (code condition.Code, cause, reason string) {
 	case engine != "":
 		reason := fmt.Sprintf("engine %s made no progress for %v, %s", engine, t.cfg.Prefill, overPrompt)
 		return condition.StalledInPrompt, CausePrefill, reason
+	case t.proofNeedsRestart():
+		return t.proof.fault.code, CauseAnswers, t.proof.fault.reason
 	case !t.faultNeedsRestart():
 		return condition.None, "", ""
 	case t.fault.code == condition.Errors:
@@ -181,6 +183,8 @@ func (t *Tracker) whyEjected() (condition.Code, string) {
 	switch {
 	case t.fault.code != condition.None:
 		return t.describeFault()
+	case t.isDisproved():
+		return t.proof.fault.code, t.proof.fault.reason
 	case t.unresponsive() && (t.stalled() || t.silence() >= t.waitLimit()):
 		return condition.Stalled, "stalled: it responds to nothing"
 	case t.stalled():
@@ -218,22 +222,26 @@ func (t *Tracker) suspicion() evidence.Suspicion {
 	}
 	suspicion := evidence.Suspicion{
 		Doubtful:   t.isDoubtful(),
-		Stuck:      t.streamsHaveStopped(),
+		Stuck:      t.briefStall(),
 		Slowdown:   t.slowdown(),
 		PartlyIdle: t.counters.latest.Queued > 0 && t.hasIdleEngine(),
 		Slowed:     t.fault.code == condition.Slow,
 		Wrong:      t.fault.describe(),
+		Unreliable: t.whyUnreliable(),
 		Failing:    judgeErrors(t.work.Errors),
 		Streaks:    t.work.Streaks,
 
 		LongestAnswered: t.baseline.LongestAnswered,
+	}
+	if suspicion.Wrong == "" && t.isDisproved() {
+		suspicion.Wrong = t.proof.fault.reason
 	}
 
 	_, stall := t.ejectedEngine()
 	if t.stalled() {
 		stall = t.stall
 	}
-	suspicion.OnlyStreams = suspicion.Stuck > 0 && !stall.ejected
+	suspicion.Brief = suspicion.Stuck > 0 && !stall.ejected
 	if stall.ejected {
 		suspicion.Stuck = t.now - stall.since
 		suspicion.ShouldYield = t.work.ShouldYield && !t.mayRunJob()
@@ -344,7 +352,8 @@ func (t *Tracker) Activity() Activity {
 
 // mayWork reports whether the server is READY, and at most has a stall that a long prompt could explain.
 func (t *Tracker) mayWork() bool {
-	broken := t.stall.restart || t.fault.code != condition.None || t.isDown() || t.probes.reportedFailure != ""
+	hasFault := t.fault.code != condition.None || t.isDisproved()
+	broken := t.stall.restart || hasFault || t.isDown() || t.probes.reportedFailure != ""
 	return t.state == pb.InstanceState_INSTANCE_STATE_READY && !broken
 }
 

@@ -26,6 +26,7 @@
 //   - fault.go: a server that responds, but with errors, wrong answers or far too slowly
 //   - errors.go: what the errors of clients show
 //   - canary.go, sample.go: when to send our own requests, and what they prove
+//   - replay.go: when a client's request runs again in their place
 //   - decision.go: the result
 //   - watchdog.go: when the parent process kills the server
 package tracker

@@ -3,6 +3,7 @@
 package tracker
 
 import (
+	"fmt"
 	"time"
 
 	"github.com/hastate/hastate/internal/engine/evidence"
@@ -13,6 +14,8 @@ const (
 	minErrors = 5
 	// blameAfter is how long they must last before the server is blamed.
 	blameAfter = 3 * time.Second
+	// shunTime is after how long status shows a server that the gates avoid.
+	shunTime = time.Minute
 )
 
 // judgeErrors says what follows from the errors that clients get. Those alone prove nothing, because
@@ -30,4 +33,22 @@ func judgeErrors(errors evidence.ErrorRun) evidence.Failing {
 		Age:      errors.Age,
 		Blamed:   errors.Lasted >= blameAfter && mostClientsFail && isConfirmed,
 	}
+}
+
+// refusesOrFails reports whether the latest that a client got was a refusal or an error, not long ago.
+func (t *Tracker) refusesOrFails(within time.Duration) bool {
+	refuses := t.clients.refusedAt >= t.clients.outputAt && t.within(t.clients.refusedAt, within)
+	return refuses || (t.work.LastFailed && t.within(t.clients.badAnswerAt, within))
+}
+
+// whyUnreliable returns evidence.Suspicion.Unreliable.
+func (t *Tracker) whyUnreliable() string {
+	isShunned := t.clients.shunnedAt > 0 && t.now-t.clients.shunnedAt >= shunTime
+	switch count := t.work.Outdone.Count; {
+	case count >= suspiciousRun:
+		return fmt.Sprintf("has failed %d requests that other servers then served", count)
+	case isShunned && !t.hasRequestSince(t.clients.shunnedAt) && t.work.HasReplacement():
+		return "has refused or failed all requests for over a minute, so the gates avoid it"
+	}
+	return ""
 }

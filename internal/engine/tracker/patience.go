@@ -5,7 +5,7 @@ package tracker
 import "time"
 
 const (
-	// hedgeAfter is how long the streams of an engine with counters may pause before they are hedged.
+	// hedgeAfter is how long an engine with counters may pause before its requests are hedged.
 	hedgeAfter = time.Second
 	// ejectAfter is how long a server's counters or tokens may stop before it is ejected.
 	ejectAfter = 5 * time.Second
@@ -32,8 +32,17 @@ func (t *Tracker) recentPause() time.Duration {
 	return 0
 }
 
-// pauseLimit returns how long the streams of an engine with counters may pause.
-func (t *Tracker) pauseLimit() time.Duration { return max(hedgeAfter, 2*t.recentPause()) }
+// pauseLimit returns how long the server may stand still before its requests are hedged. Without
+// counters, that is known only for a quick server with the user's own canary, which then stands in
+// for them.
+func (t *Tracker) pauseLimit() (_ time.Duration, isKnown bool) {
+	if t.countsSteps() {
+		return max(hedgeAfter, 2*t.recentPause()), t.warm
+	}
+	limit := max(ejectAfter, waitFactor*t.work.LongestAnswered)
+	isQuick := t.Served() && limit < minWaitLimit
+	return limit, isQuick && t.cfg.TrustsCanary && t.canariesCanRun() && !t.mayRunJob()
+}
 
 // ejectLimit returns how long the server's counters or tokens may stop.
 func (t *Tracker) ejectLimit() time.Duration {

@@ -64,7 +64,7 @@ func (t *Tracker) WantsSample() bool {
 	case t.swap.active:
 		return t.swapWantsSample(due, rested)
 	case t.fault.code == condition.WrongAnswers:
-		return due
+		return due || (t.fault.count < t.cfg.Canaries && !t.within(samples.endedAt, t.errorPause()))
 	case t.fault.code == condition.Slow:
 		return due && idle
 	case t.fault.code == condition.Errors:
@@ -135,7 +135,7 @@ func (t *Tracker) noteBadSample(defect string) {
 	case neverPassed && t.clients.textAt > t.clients.badAnswerAt:
 		t.giveUpSamples() // the model serves its clients, and cannot deal with our prompt
 	case t.fault.code == condition.WrongAnswers || t.clientsComplain(0):
-		t.noteFault(condition.WrongAnswers, "a canary confirmed that its answers are "+defect)
+		t.fault.note(t.now, condition.WrongAnswers, "a canary confirmed that its answers are "+defect)
 	}
 }
 
@@ -159,7 +159,7 @@ func (t *Tracker) noteSpeed(sample evidence.Sample, previousWasSlow bool) {
 	case alone:
 		t.samples.lastWasSlow = true
 		if previousWasSlow || t.fault.code == condition.Slow {
-			t.noteFault(condition.Slow, t.slowReason())
+			t.fault.note(t.now, condition.Slow, t.slowReason())
 		}
 	}
 }

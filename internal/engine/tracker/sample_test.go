@@ -80,6 +80,13 @@ func TestWrongAnswers(t *testing.T) {
 		w.stays(ejected, time.Hour, nil)
 		w.wantCause(condition.StillWrong, "also after a restart")
 	})
+	t.Run("of the last server", func(t *testing.T) {
+		w := counting(t)
+		w.hasOthers(false)
+		w.answer = evidence.Sample{}
+		w.seen.BadAnswers = suspiciousRun
+		w.becomes(restarted, 0, 10*second, nil)
+	})
 	t.Run("that clients have asked for", func(t *testing.T) {
 		w := counting(t)
 		w.own = 0

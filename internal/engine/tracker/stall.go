@@ -69,7 +69,7 @@ func (t *Tracker) evaluate() {
 		return
 	}
 	if t.countsSteps() {
-		t.streamsPaused = max(t.streamsPaused, t.streamPause())
+		t.paused = max(t.paused, t.withoutProgress(t.work.LongestWait))
 	}
 	t.checkStall()
 	t.checkEngines()
@@ -129,27 +129,25 @@ func (t *Tracker) requestsShowStall() bool {
 	return t.withoutProgress(stopped) >= t.ejectLimit() || waited >= t.waitLimit()
 }
 
-// streamPause returns for how long a stream that has had tokens has waited without any progress.
-func (t *Tracker) streamPause() time.Duration {
-	return t.withoutProgress(max(t.work.StreamPause, t.work.ToolPause))
-}
-
-// streamsHaveStopped returns for how long an engine with counters has had streams and made no step,
-// or 0 if its recent steps explain that. Its streams then get hedged before it is ejected. That is
-// right whether it hangs or compiles, and too cheap to bother an operator with.
-func (t *Tracker) streamsHaveStopped() time.Duration {
-	paused := t.streamPause()
-	if !t.countsSteps() || paused < t.pauseLimit() {
+// briefStall returns for how long the server has stood still, if that is far longer than usual, and
+// otherwise 0. Its requests then get hedged before it is ejected. That is right whether it hangs or
+// compiles, and too cheap to bother an operator with.
+func (t *Tracker) briefStall() time.Duration {
+	waited := t.longestWait()
+	if t.countsSteps() {
+		waited = t.withoutProgress(t.work.LongestWait) // without a gate, there is nothing to hedge
+	}
+	limit, isKnown := t.pauseLimit()
+	hasEvidence := t.countsSteps() || t.canary.unanswered()
+	if !isKnown || !hasEvidence || waited < limit {
 		return 0
 	}
-	return paused
+	return waited
 }
 
 // isDoubtful reports whether anything at all speaks against giving the server a new request.
 func (t *Tracker) isDoubtful() bool {
-	refuses := t.clients.refusedAt >= t.clients.outputAt && t.within(t.clients.refusedAt, doubtTime)
-	fails := t.work.LastFailed && t.within(t.clients.badAnswerAt, doubtTime)
-	return t.within(t.stall.waitedAt, doubtTime) || t.unresponsive() || refuses || fails
+	return t.within(t.stall.waitedAt, doubtTime) || t.unresponsive() || t.refusesOrFails(doubtTime)
 }
 
 // mayBePrompt reports whether the stall may be a request that has had no output yet.

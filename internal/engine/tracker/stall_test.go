@@ -224,6 +224,37 @@ func TestStall_StreamsAreHedgedBeforeTheServerIsEjected(t *testing.T) {
 	}
 }
 
+func TestStall_AnyRequestIsHedgedAsSoon(t *testing.T) {
+	w := counting(t)
+	w.result = errHangs
+	w.stays(ok, hedgeAfter, w.waits)
+	if got := w.Decision().Suspicion; got.Stuck == 0 || !got.Brief {
+		t.Errorf("the verdict is %+v", got)
+	}
+}
+
+func TestStall_TheUsersCanaryStandsInForCounters(t *testing.T) {
+	for name, c := range map[string]struct {
+		canary  error
+		longest time.Duration
+		hedged  bool
+	}{
+		"it waits too":                   {canary: errHangs, hedged: true},
+		"it passes":                      {},
+		"the server has taken that long": {canary: errHangs, longest: 6 * second},
+	} {
+		w := newWorld(t, Config{Limits: Limits{Blind: true}.WithDefaults(), TrustsCanary: true})
+		w.readErr = preset.ErrUnsupported
+		w.run(time.Minute, func() { w.seen.Output++ })
+		w.seen.LongestAnswered = c.longest
+		w.result = c.canary
+		w.stays(ok, ejectAfter+second, w.waits)
+		if got := w.Decision().Suspicion; (got.Stuck > 0) != c.hedged {
+			t.Errorf("if %s, the verdict is %+v", name, got)
+		}
+	}
+}
+
 func TestDoubt_NeedsNoProofAndStaysOutOfStatus(t *testing.T) {
 	for name, trouble := range map[string]func(*world){
 		"a request waits": (*world).waits,

@@ -93,7 +93,7 @@ func (t *Tracker) noteSwapSample(sample evidence.Sample, err error) {
 			t.swap.restartedFor = ""
 		}
 	case isWrong || t.clientsComplain(0):
-		t.noteFault(condition.WrongAnswers,
+		t.fault.note(t.now, condition.WrongAnswers,
 			"a canary confirmed that the answers of "+t.swap.sampled+" are "+sample.Defect())
 		t.fault.restarted = t.fault.restarted || hadRestart
 	}

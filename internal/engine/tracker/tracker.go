@@ -14,6 +14,8 @@ type Config struct {
 	Limits
 	// TrustsCanary is set if the canary is known to fit the model, because the operator wrote it.
 	TrustsCanary bool
+	// Replays is set if a client's request may run again to confirm a fault.
+	Replays bool
 	// SmallCache is set if any request may displace a conversation from the server's prompt cache.
 	SmallCache bool
 	// Gated is set if all clients use the gate.
@@ -54,6 +56,7 @@ type Tracker struct {
 
 	baseline Baseline
 	fault    fault
+	proof    proof
 	swap     swapping
 	process
 }
@@ -71,8 +74,8 @@ type process struct {
 	progressAt time.Duration
 	// succeededAt is when a client last got output, or a canary passed.
 	succeededAt time.Duration
-	// streamsPaused is for how long streams have waited since progressAt, at an engine with counters.
-	streamsPaused time.Duration
+	// paused is for how long requests have waited since progressAt, at an engine with counters.
+	paused time.Duration
 
 	probes   probes
 	counters counters
@@ -83,6 +86,7 @@ type process struct {
 	engines map[string]*engine
 	canary  canary
 	samples samples
+	replays replays
 }
 
 // New returns a tracker that has observed nothing.
@@ -96,13 +100,16 @@ func New(cfg Config) *Tracker {
 func (t *Tracker) NewProcess() {
 	t.process = process{state: pb.InstanceState_INSTANCE_STATE_DOWN, progressAt: t.now, succeededAt: t.now}
 	t.fault.noteRestart()
+	t.proof.fault.noteRestart()
 }
 
 // NewModel forgets what another model has shown. baseline is what is known about the new one.
 func (t *Tracker) NewModel(baseline Baseline) {
 	t.baseline = baseline
 	t.fault = fault{}
+	t.proof = proof{}
 	t.samples = samples{}
+	t.replays = replays{}
 }
 
 // Baseline returns what is worth remembering about the model.
@@ -133,8 +140,8 @@ func servesRequests(state pb.InstanceState) bool {
 // noteProgress records that the engine works, which ends a stall.
 func (t *Tracker) noteProgress() {
 	t.learnPatience(t.stall)
-	t.learnPause(t.streamsPaused)
-	t.streamsPaused = 0
+	t.learnPause(t.paused)
+	t.paused = 0
 	t.stall = stall{}
 	t.progressAt = t.now
 	t.canary.missed = 0

@@ -29,11 +29,16 @@ type clients struct {
 	refusedAt time.Duration
 	// badAnswerAt is when one last got an error, or an answer that a broken server would give.
 	badAnswerAt time.Duration
+	// shunnedAt is since when it has only turned requests away or failed them.
+	shunnedAt time.Duration
 }
 
 // Work records what the gate sees of the server's requests.
 func (t *Tracker) Work(now time.Time, work evidence.Work) {
 	t.Pass(now)
+	if work.Outdone.InRun {
+		work.BadAnswers += suspiciousRun - 1
+	}
 	previous := t.work
 	if !t.hasGate {
 		previous = work // the first counts may be of earlier processes
@@ -81,6 +86,11 @@ func (t *Tracker) noteResponses(previous, work evidence.Work) {
 	}
 	if work.BadAnswers < suspiciousRun {
 		t.samples.testedRun = false
+	}
+	if !t.refusesOrFails(shunTime) || work.Output != previous.Output {
+		t.clients.shunnedAt = 0
+	} else if t.clients.shunnedAt == 0 {
+		t.clients.shunnedAt = t.now
 	}
 }
 

@@ -43,7 +43,9 @@ type world struct {
 	// result ends each canary and sample: after Limits.Idle if it is a timeout, else in the next interval.
 	result error
 	answer evidence.Sample
-	// own counts the canaries and samples that were sent.
+	// defect ends each replay: after 5 s if it is evidence.Missing, else in the next interval.
+	defect string
+	// own counts the canaries, samples and replays that were sent.
 	own int
 }
 
@@ -51,6 +53,7 @@ type world struct {
 func newWorld(t *testing.T, cfg Config) *world {
 	t.Helper()
 	cfg.Gated = true
+	cfg.Replays = true
 	w := &world{Tracker: New(cfg), t: t, at: time.Unix(1000, 0), answer: sampleAt(fastToken)}
 	w.probe = preset.Probe{Reach: preset.Answered, State: ready}
 	w.hasOthers(true)
@@ -120,6 +123,9 @@ func (w *world) endOwnRequests() {
 	if w.samples.running && !hangs {
 		w.SampleEnded(w.at, w.answer, w.result)
 	}
+	if w.defect != evidence.Missing || !w.within(w.replays.sentAt, ejectAfter) {
+		w.ReplayEnded(w.at, w.defect)
+	}
 }
 
 func (w *world) sendOwnRequests() {
@@ -129,6 +135,9 @@ func (w *world) sendOwnRequests() {
 	}
 	if w.WantsSample() {
 		w.SampleSent(w.at)
+		w.own++
+	}
+	if w.RequestToReplay(w.at) != nil {
 		w.own++
 	}
 }

@@ -62,10 +62,14 @@ type Report struct {
 	Doubtful bool `json:"doubtful,omitempty"`
 	// LongestAnswered is the longest wait that has ever ended well on its model, or 0.
 	LongestAnswered time.Duration `json:"longest_answered_ns,omitempty"`
-	// OnlyStreams is set if the requests without output stay with the stalled server.
-	OnlyStreams bool `json:"only_streams,omitempty"`
-	// Causes are the requests that stay with the stalled server.
+	// LargestAnswered is the size of the largest request that it has answered without a stall.
+	LargestAnswered int64 `json:"largest_answered,omitempty"`
+	// Causes are the requests that the stalled server may be working on.
 	Causes Causes `json:"causes,omitempty"`
+	// Overtaken are the requests that get no output while later ones finish.
+	Overtaken Causes `json:"overtaken,omitempty"`
+	// Unreliable is evidence.Suspicion.Unreliable.
+	Unreliable string `json:"unreliable,omitempty"`
 	// Wrong is set if the server is ejected for its errors, its answers or its speed.
 	Wrong bool `json:"wrong,omitempty"`
 	// Slowed is set if that is only for its speed.
@@ -108,8 +112,8 @@ func (r Report) ChangedFrom(old Report) bool {
 		r.StoresNothing != old.StoresNothing ||
 		r.Doubtful != old.Doubtful ||
 		r.Stalled != old.Stalled ||
-		r.OnlyStreams != old.OnlyStreams ||
 		r.Wrong != old.Wrong ||
+		r.Overtaken != old.Overtaken ||
 		r.Offer != old.Offer ||
 		r.Window > old.Window+old.Window/4+1
 }

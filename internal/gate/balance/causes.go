@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// Causes is the set of requests that may have caused a stall. It has a digest of each one's ID,
-// because gates of other applications get it too.
+// Causes is a set of requests, such as those that may have caused a stall. It has a digest of each
+// one's ID, because gates of other applications get it too.
 type Causes string
 
 // With returns the set with one more request.
@@ -18,6 +18,13 @@ func (c Causes) With(requestID string) Causes { return c + Causes(causeDigest(re
 // Has reports whether a request is in the set.
 func (c Causes) Has(requestID string) bool {
 	return c != "" && strings.Contains(string(c), causeDigest(requestID))
+}
+
+// IsUnusuallyLarge reports whether a request of a size may stall a server that has answered none above
+// largestAnswered. No time tells such a stall from a hang, because a CPU reads a prompt for minutes.
+func IsUnusuallyLarge(size, largestAnswered int64) bool {
+	const ordinary = 1 << 10
+	return size > max(ordinary, 2*largestAnswered)
 }
 
 func causeDigest(requestID string) string {

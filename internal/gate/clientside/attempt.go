@@ -301,6 +301,8 @@ func (g *Gate) accept(
 		}
 	}
 
+	call.screenStream(dest, res, stream)
+
 	// Record what kind of target has served.
 	call.Result.Fallback = dest.fallback
 	switch {

@@ -42,6 +42,14 @@ type call struct {
 	primaryOnly bool
 	// confined is set once a server's gate has left the request to another server, after crashes.
 	confined bool
+	// outdone has the nodes whose servers have answered the request with an error, or unusably.
+	outdone []string
+	// hungAt is the node at which it had no output until its hedge won, or empty.
+	hungAt string
+	// hasRetriedUnusable is set once an unusable answer has been discarded.
+	hasRetriedUnusable bool
+	// gotUnusable is set if the client gets one.
+	gotUnusable bool
 	// wasShed is set once a gate that is short of CPU has refused the request.
 	wasShed bool
 
@@ -309,6 +317,7 @@ func (c *call) Record(outcome exchange.Outcome) {
 	if outcome.Broken() && c.Result.NotResumed != "" {
 		metrics.resumes.Add(1, group, resumeRefused)
 	}
+	c.reportComparison(outcome)
 	c.logAttempts(outcome)
 }
 

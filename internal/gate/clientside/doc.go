@@ -22,7 +22,7 @@
 //  1. Choose a target (target.go): a server of the pool (order.go) or the primary, and then the
 //     fallback URL (fallback.go). While the pool is full, wait in its queue (balance.go).
 //  2. Make an attempt there (attempt.go). Reject a response that another server
-//     might improve on, such as the error of a dead engine (screen.go, read_ahead.go).
+//     might improve on, such as the error of a dead engine (screen.go, read_ahead.go, compare.go).
 //  3. If the attempt has failed, record that (history.go), and decide whether the request may run
 //     again (see below).
 //  4. Hold the request until another attempt is worthwhile (hold.go).

@@ -65,7 +65,7 @@ func TestStory_OneIDIsInEachAttemptAndInTheLog(t *testing.T) {
 									`secret","type":"InternalServerError","code":500}}`+
 									"\n\n")
 						} else {
-							fmt.Fprint(w, gatetest.LastChunks)
+							fmt.Fprint(w, gatetest.TextChunk+gatetest.LastChunks)
 						}
 					},
 					func(c *proxy.Config) { c.Logger = slog.New(slog.NewTextHandler(log, nil)) },

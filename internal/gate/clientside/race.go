@@ -16,10 +16,9 @@ import (
 // raceRetry is the time between two tries to start a hedge.
 const raceRetry = 250 * time.Millisecond
 
-// hedge races the first attempt of a request whose host is silent or whose server is
-// ejected for a stall. It gets as far as the first output of a response. If the first attempt has delivered
-// none by then, the first is canceled, and the request's usual retry finds the response already
-// there.
+// hedge races the first attempt of a request whose host is silent or whose server has stalled or
+// passes it over. It gets as far as the first output of a response. If the first attempt has delivered
+// none by then, the first is canceled, and the request's usual retry finds the response already there.
 type hedge struct {
 	// call is the hedge's own. Its parent is the client's call.
 	call *call
@@ -356,6 +355,9 @@ func (c *call) adoptHedge() (_ target, _ *protocol.Failure, decided bool) {
 		c.balancing.Adopt(winner.balancing)
 		c.visit = winner.visit
 		c.prefetched = winner.prefetched
+		if errors.Is(hedge.cause, exchange.ErrStalled) && hedge.first.Outputs() == 0 {
+			c.hungAt = winner.rivalNode
+		}
 		if hedge.stream != nil {
 			hedge.stream.setPromptChecks(winner.stream.promptChecks)
 			hedge.stream.nextProbe = winner.stream.nextProbe

@@ -95,6 +95,9 @@ func (c *call) startCooldown() { c.pause = c.Config.Cooldown / 2 }
 func (g *Gate) recordLoss(call *call, connErr error, newOutput bool) bool {
 	budget := &call.original().budget
 	call.visit.Lost()
+	if call.Result.Fault != nil && call.target.balanced {
+		call.noteOutdone(call.target.name(g.cfg.Node))
+	}
 
 	// If an event canceled the attempt, the connection's error says nothing about the network. The
 	// exception is an event that says that the host is unresponsive.

@@ -18,7 +18,7 @@ import (
 
 // screenResponse fails an attempt whose response is worth another try: an error that another server
 // of the pool may not repeat, an error of a dead engine, a body that is cut before the client has
-// any of it, or the partial output of an aborted request.
+// any of it, the partial output of an aborted request, or an unusable answer.
 func (g *Gate) screenResponse(call *call, dest target, res *http.Response) *protocol.Failure {
 	if call.isTurn.Load() {
 		return g.screenTurn(call, res)
@@ -34,6 +34,10 @@ func (g *Gate) screenResponse(call *call, dest target, res *http.Response) *prot
 		return dead
 	}
 
+	if dest.balanced && res.StatusCode == http.StatusInternalServerError {
+		call.noteOutdone(dest.name(g.cfg.Node))
+	}
+
 	// A limit of the client holds at every server.
 	overLimit := res.StatusCode == http.StatusTooManyRequests && refusedByMember(dest, res)
 	if dest.balanced && !overLimit && call.balancing.NoteResponse(dest.name(g.cfg.Node), res.StatusCode, engineFailed) {
@@ -47,7 +51,10 @@ func (g *Gate) screenResponse(call *call, dest target, res *http.Response) *prot
 			return failure
 		}
 	}
-	return g.screenAborted(call, res)
+	if failure := g.screenAborted(call, res); failure != nil {
+		return failure
+	}
+	return call.screenDocument(dest, res)
 }
 
 // screenForResend fails the attempt of a request that may be sent again, if its engine has died or

@@ -55,21 +55,31 @@ func newSpilling(t *testing.T, first, second http.Handler) *spilling {
 
 func TestStall_TheRequestThatMayBeTheCauseStays(t *testing.T) {
 	long := `{"messages":[{"role":"user","content":"` + strings.Repeat("word ", 1000) + `"}]}`
-	document := strings.Replace(long, "word", strings.Repeat("x", 20_000), 1)
 	for name, c := range map[string]struct {
-		body  string
-		stuck time.Duration
-		stays bool
+		body string
+		// answered is a request that the other server has answered, or empty.
+		answered string
+		stays    bool
 	}{
-		"a long prompt":            {body: long, stuck: 29 * time.Second, stays: true},
-		"a long prompt after 30 s": {body: long, stuck: 30 * time.Second},
-		"a document after 30 s":    {body: document, stuck: 30 * time.Second, stays: true},
-		"an ordinary request":      {body: "{}", stuck: 5 * time.Second},
+		"a long prompt":               {body: long, stays: true},
+		"one that another has served": {body: long, answered: long},
+		"an ordinary request":         {body: "{}"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				first, second := newManual("n1"), newManual("n2")
 				s := newSpilling(t, first, second)
+				if c.answered != "" {
+					s.status.Store(&stalledStatus)
+					wait.Elapse(time.Minute) // for the next report
+					earlier := gatetest.Visit(t, s.entry)
+					earlier.Send(gatetest.RawRequest("POST", gatetest.ChatPath, c.answered))
+					<-second.arrived
+					second.respond <- struct{}{}
+					earlier.Receives("POST", "n2")
+					s.status.Store(&serverside.InstanceStatus{Steps: 7})
+					wait.Elapse(time.Minute)
+				}
 				cause := gatetest.Visit(t, s.entry)
 				cause.Send(gatetest.RawRequest("POST", gatetest.ChatPath, c.body))
 				<-first.arrived
@@ -84,7 +94,7 @@ func TestStall_TheRequestThatMayBeTheCauseStays(t *testing.T) {
 				}
 
 				ejected := stalledStatus
-				ejected.Suspicion.Stuck = c.stuck
+				ejected.Suspicion.Stuck = 4 * time.Minute
 				s.status.Store(&ejected)
 				wait.Elapse(8 * time.Second)
 				copies := len(second.arrived)
@@ -105,7 +115,7 @@ func TestStall_TheRequestThatMayBeTheCauseStays(t *testing.T) {
 	}
 }
 
-func TestStall_AShortOneKeepsRequestsWithoutOutput(t *testing.T) {
+func TestStall_AShortOneHedgesAnyRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		first, second := newManual("n1"), newManual("n2")
 		s := newSpilling(t, first, second)
@@ -113,14 +123,14 @@ func TestStall_AShortOneKeepsRequestsWithoutOutput(t *testing.T) {
 		client.Send(gatetest.RawRequest("POST", gatetest.ChatPath, "{}"))
 		<-first.arrived
 
-		suspicion := evidence.Suspicion{Stuck: 2 * time.Second, OnlyStreams: true}
+		suspicion := evidence.Suspicion{Stuck: 2 * time.Second, Brief: true}
 		s.status.Store(&serverside.InstanceStatus{Steps: 7, Suspicion: suspicion})
-		wait.Elapse(3 * time.Second)
-		if len(second.arrived) > 0 {
-			t.Error("the request was copied")
+		wait.Elapse(2 * time.Second)
+		if len(second.arrived) == 0 {
+			t.Fatal("the request is not hedged")
 		}
-		first.respond <- struct{}{}
-		client.Receives("POST", "n1")
+		second.respond <- struct{}{}
+		client.Receives("POST", "n2")
 	})
 }
 

@@ -194,7 +194,7 @@ func (g *Gate) fallbackCheck() func(*exchange.Exchange) bool {
 }
 
 // checkMember acts on the report of a server with balanced attempts. It races them if the server is
-// silent or stalled, and moves them if it is draining.
+// silent or stalled or passes them over, and moves them if it is draining.
 func (g *Gate) checkMember(members *pool.Pool, server attempts.Server, running []*exchange.Attempt, now time.Time) {
 	silent := members.Silent(server.Node)
 	node := cmp.Or(server.Node, g.cfg.Node)
@@ -208,11 +208,11 @@ func (g *Gate) checkMember(members *pool.Pool, server attempts.Server, running [
 	inTrouble := silent || report.Stalled || report.Wrong || !report.Accepting ||
 		g.cfg.Peers.HasSilentConnection(server.Node)
 	for _, attempt := range running {
-		endNeedlessRace(attempt, inTrouble)
+		endNeedlessRace(attempt, inTrouble || report.Overtaken.Has(attempt.Request.ID))
 	}
 
 	// An attempt leaves only for a server that works.
-	if !silent && !report.Stalled && !report.Draining {
+	if !silent && !report.Stalled && !report.Draining && report.Overtaken == "" {
 		return
 	}
 	others := members.Working()
@@ -234,8 +234,10 @@ func (g *Gate) checkMember(members *pool.Pool, server attempts.Server, running [
 		}
 	case report.Stalled:
 		g.raceStalled(members, running, now, report, others)
-	default: // it is draining
+	case report.Draining:
 		leaveDraining(members, running, report, others)
+	default:
+		g.raceOvertaken(members, running, now, balance.Server{Node: node, Report: report}, others)
 	}
 }
 

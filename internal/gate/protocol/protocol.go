@@ -97,6 +97,8 @@ const (
 	HeaderAddressClients = "X-Ha-Address-Clients"
 	// HeaderSuspect stores the attempts.SuspectRecord of a request that has crashed a server.
 	HeaderSuspect = "X-Ha-Suspect"
+	// HeaderComparison is a Comparison.
+	HeaderComparison = "X-Ha-Comparison"
 	// HeaderKeyName has a client's API keys, one in each value. It returns the name of the first valid
 	// one, or nothing.
 	HeaderKeyName = "X-Ha-Key-Name"
@@ -123,6 +125,7 @@ var Endpoints = [...]Endpoint{
 	{Header: HeaderReport, ForApps: true},
 	{Header: HeaderAddressClients},
 	{Header: HeaderSuspect},
+	{Header: HeaderComparison, ForApps: true},
 	{Header: HeaderKeyName, ForApps: true},
 	{Header: HeaderTurns, ForApps: true},
 }

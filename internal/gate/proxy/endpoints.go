@@ -78,6 +78,9 @@ func (g *Gate) serveEndpoint(w http.ResponseWriter, r *http.Request, app *appReq
 	case protocol.HeaderTurns:
 		g.server.Server(group).ServeTurns(w, r)
 
+	case protocol.HeaderComparison:
+		g.server.Server(group).NoteComparison(protocol.ReadComparison(value))
+
 	case protocol.HeaderSuspect:
 		// Another gate shares what it knows about a request that may crash servers.
 		record := attempts.DecodeSuspect(value, time.Now())

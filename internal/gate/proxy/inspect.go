@@ -121,7 +121,8 @@ func (call *request) mayMove() bool {
 func (call *request) describe(header http.Header, body []byte, fields *reqinfo.Fields) {
 	kind := call.Config.Cluster.Kind(call.Group)
 	call.Info.SetBody(body, fields, kind)
+	call.Info.SetPriority(header, body, fields, kind)
 	if call.Balance != "" && !call.FromGate() {
-		call.Info.SetPlacement(header, body, fields, kind)
+		call.Info.SetConversation(header, body, fields)
 	}
 }

@@ -51,7 +51,7 @@ type Info struct {
 	RendersOnly bool
 	// MayStore is set if a server may keep the response for later requests.
 	MayStore bool
-	// Conversation and Priority are set by SetPlacement.
+	// Conversation and Priority are set by SetConversation and SetPriority.
 	Conversation [sha256.Size]byte
 	Priority     int64
 	// HasPriority is set if the request gives its Priority.
@@ -89,9 +89,8 @@ func (i *Info) SetBody(body []byte, f *Fields, server kinds.Kind) {
 	}
 }
 
-// SetPlacement follows SetBody for a request that may be balanced. It reads only the start of the
-// conversation.
-func (i *Info) SetPlacement(header http.Header, body []byte, f *Fields, server kinds.Kind) {
+// SetPriority follows SetBody.
+func (i *Info) SetPriority(header http.Header, body []byte, f *Fields, server kinds.Kind) {
 	field := f.raw(body, "priority")
 	i.Priority = field.Int()
 	i.HasPriority = field.Type != gjson.Null
@@ -99,7 +98,11 @@ func (i *Info) SetPlacement(header http.Header, body []byte, f *Fields, server k
 		i.Priority = priority
 		i.HasPriority = true
 	}
+}
 
+// SetConversation follows SetBody for a request that may be balanced. It reads only the start of the
+// conversation.
+func (i *Info) SetConversation(header http.Header, body []byte, f *Fields) {
 	if i.Generates {
 		i.Conversation = i.Dialect.Conversation(header, func(name string) gjson.Result { return f.raw(body, name) })
 	}

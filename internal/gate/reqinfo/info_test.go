@@ -49,7 +49,7 @@ func TestSetBody(t *testing.T) {
 	}
 }
 
-func TestSetPlacement_ReadsTheScannedFields(t *testing.T) {
+func TestSetConversation_ReadsTheScannedFields(t *testing.T) {
 	place := func(body string) Info {
 		info, fields := New("POST", "/v1/chat/completions", true), new(Fields)
 		for i := range len(body) {
@@ -58,7 +58,8 @@ func TestSetPlacement_ReadsTheScannedFields(t *testing.T) {
 			}
 		}
 		info.SetBody([]byte(body), fields, kinds.Kind{})
-		info.SetPlacement(nil, []byte(body), fields, kinds.Kind{})
+		info.SetPriority(nil, []byte(body), fields, kinds.Kind{})
+		info.SetConversation(nil, []byte(body), fields)
 		return info
 	}
 	first := place(`{"messages":[{"role":"user","content":"a"}],"stop":[{"role":"user","content":"x"}]}`)

@@ -20,6 +20,10 @@ type badAnswers struct {
 	since time.Time
 	// endsInError is set if the latest of them was an error.
 	endsInError bool
+	// endsInVoid is set if it was a vector without values.
+	endsInVoid bool
+	// confirmed is evidence.Outdone.InRun.
+	confirmed bool
 	// requested is the model that the latest of them has named.
 	requested string
 
@@ -36,8 +40,8 @@ type answeredRequest struct {
 	asked time.Time
 	// inference is set if a canary would test the same work.
 	inference bool
-	// generates is set if its text is judged too.
-	generates bool
+	// isJudged is set if its answer is counted by its content.
+	isJudged bool
 	// model is the name in the request.
 	model string
 }
@@ -55,12 +59,13 @@ func (b *badAnswers) addError(request answeredRequest, hasQueue bool) {
 	}
 	b.count++
 	b.endsInError = true
+	b.endsInVoid = false
 	b.requested = request.model
 }
 
 // addSuccess counts a response without an error.
 func (b *badAnswers) addSuccess(request answeredRequest) {
-	if request.inference && !request.generates {
+	if request.inference && !request.isJudged {
 		b.addGood(request.asked)
 	}
 	b.mu.Lock()
@@ -68,8 +73,8 @@ func (b *badAnswers) addSuccess(request answeredRequest) {
 	b.errors.addSuccess(request.Identity)
 }
 
-// addWrongText counts the answer to a request for a model that came at asked.
-func (b *badAnswers) addWrongText(asked time.Time, model string) {
+// addWrong counts a wrong answer to a request for a model that came at asked.
+func (b *badAnswers) addWrong(asked time.Time, model string, isVoid bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.count == 0 {
@@ -77,7 +82,15 @@ func (b *badAnswers) addWrongText(asked time.Time, model string) {
 	}
 	b.count++
 	b.endsInError = false
+	b.endsInVoid = isVoid
 	b.requested = model
+}
+
+// confirm records that another server has served a request which has just failed here.
+func (b *badAnswers) confirm() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.confirmed = b.count > 0
 }
 
 // latestModel returns the model that the latest bad answer was for.
@@ -95,6 +108,7 @@ func (b *badAnswers) addGood(asked time.Time) {
 	b.endsInError = false
 	if !asked.Before(b.since) {
 		b.count = 0
+		b.confirmed = false
 		b.since = time.Time{}
 	}
 }
@@ -112,6 +126,7 @@ func (b *badAnswers) follow(status InstanceStatus, epoch uint64) {
 
 	if status.Failed {
 		b.count = 0
+		b.confirmed = false
 		b.since = time.Time{}
 		b.endsInError = false
 	}
@@ -124,6 +139,8 @@ func (b *badAnswers) addTo(work *evidence.Work, now time.Time) {
 	work.BadAnswers = b.count
 	work.BadModel = b.requested
 	work.LastFailed = b.endsInError
+	work.LastVoid = b.endsInVoid
+	work.Outdone.InRun = b.confirmed
 	work.Errors = b.errors.read(now)
 	work.Streaks = b.errors.streaks
 }

@@ -18,12 +18,12 @@ func TestBadAnswers(t *testing.T) {
 		}
 	}
 
-	run.addWrongText(at(10), "")
+	run.addWrong(at(10), "", false)
 	run.addError(inference(10), false)
 	want("an error", 2, true)
 	run.addGood(at(9))
 	want("an earlier request", 2, false)
-	run.addWrongText(at(12), "")
+	run.addWrong(at(12), "", false)
 	run.addGood(at(11))
 	want("a request between the bad ones", 0, false)
 

@@ -35,6 +35,7 @@ func (v *Visit) Ending(outcome exchange.Outcome) {
 	case outcome.Complete && status/100 == 2:
 		v.crash.completed = true
 		v.clearCrashes()
+		v.noteServed()
 	}
 }
 

@@ -47,6 +47,8 @@
 //   - stall.go: the requests that a stalled server may be working on
 //   - answers.go, bad_answers.go: evidence that it answers wrongly
 //   - error_rate.go: evidence that it fails
+//   - overtaken.go: the requests that it passes over
+//   - known.go, replay.go: the requests that are known to be good, and can prove a fault
 //   - crashes.go, crash_records.go, crash_load.go: the request or the load that crashes it
 //   - warm.go: warming a standby's prefix cache
 package serverside

@@ -93,12 +93,13 @@ func (v *Visit) noteResult(failed bool) {
 		Identity:  v.request.Sample.Identity(),
 		asked:     v.attempt.Began(),
 		inference: v.request.Info.NeedsEngine,
-		generates: v.request.Info.Generates,
+		isJudged:  v.request.Info.Generates || v.failed.Load(),
 		model:     v.request.Info.ModelName,
 	}
 	if failed {
 		hasQueue := kinds.Of(v.server.Kind).Capacity.LoadPath != ""
 		answers.addError(request, hasQueue)
+		v.noteFailure(notHung)
 	} else {
 		request.inference = request.inference && !v.server.suspectsAnother(request.model)
 		answers.addSuccess(request)

@@ -49,6 +49,7 @@ func (s *Server) Work() evidence.Work {
 
 	status := s.status()
 	s.crashes.noteStatus(status)
+	s.known.addTo(&work, status, now)
 	s.badAnswers.follow(status, s.leaseEpoch())
 	s.badAnswers.addTo(&work, now)
 	work.BadModel = s.loadedAs(work.BadModel)
@@ -150,13 +151,12 @@ func movesWithLease(attempt *exchange.Attempt) bool {
 // canYield reports whether requests wait under the server's lease, and the role of primary can move
 // without losing one, passing on one that may be the cause of a stall, or killing the server.
 func (s *Server) canYield(running []*exchange.Attempt, now time.Time) bool {
-	large := s.likelyCause(running, s.status())
 	heldUp := false
 	for _, attempt := range running {
 		if attempt.Kind() != attempts.Leased || attempt.Request.Info.SkipsEngine {
 			continue
 		}
-		if attempt == large || !movesWithLease(attempt) {
+		if s.mayBeCause(attempt) || !movesWithLease(attempt) {
 			return false
 		}
 		heldUp = heldUp || waitOf(attempt, now) >= heldUpAfter
@@ -185,7 +185,7 @@ func (v *Visit) noteStatus(status int) {
 	case status == http.StatusTooManyRequests, status == http.StatusServiceUnavailable:
 		v.server.refusals.Add(1)
 	case status == http.StatusNotFound && info.Generates: // its model's files may be gone
-		v.server.badAnswers.addWrongText(v.attempt.Began(), info.ModelName)
+		v.server.badAnswers.addWrong(v.attempt.Began(), info.ModelName, false)
 	}
 }
 

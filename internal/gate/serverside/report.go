@@ -46,16 +46,18 @@ func (s *Server) reportWithoutPace() balance.Report {
 		PriorityOrder: s.priorityOrder.Load(),
 		Doubtful:      status.Suspicion.Doubtful,
 		Stalled:       status.stalled(),
-		OnlyStreams:   status.Suspicion.OnlyStreams,
 		Slowed:        status.Suspicion.Slowed,
 		Wrong:         status.Suspicion.Wrong != "",
 		Failing:       status.Suspicion.Failing.Failed > 0,
 		Slowdown:      status.Suspicion.Slowdown,
+		Unreliable:    status.Suspicion.Unreliable,
+		Overtaken:     s.overtaken.requests(),
 
 		LongestAnswered: status.Suspicion.LongestAnswered,
+		LargestAnswered: s.largestAnswered.Load(),
 	}
 	if report.Stalled {
-		report.Causes = s.causes(status)
+		report.Causes = s.causes()
 	}
 	report.Queued = waitingOf(report.Running, status)
 	report.Draining = s.demoting() || status.Isolated || s.slots.withdrawn.Load() > 0
@@ -146,12 +148,13 @@ func (s *Server) ReportTo(gate string) balance.Report {
 func (s *Server) Load(member bool) *pb.ServerLoad {
 	sent := s.Count().Load()
 	report := s.Report()
-	waiting := waitingOf(sent, s.status())
+	status := s.status()
+	waiting := waitingOf(sent, status)
 	return &pb.ServerLoad{
 		Running:  uint32(sent - waiting),
 		Waiting:  uint32(waiting),
 		Requests: s.recent.Sum(),
-		InPool:   member && report.Accepting && (!report.Stalled || report.OnlyStreams) && !report.Wrong,
+		InPool:   member && report.Accepting && (!report.Stalled || status.Suspicion.Brief) && !report.Wrong,
 		Failing:  report.Failing,
 	}
 }

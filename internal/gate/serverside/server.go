@@ -154,6 +154,10 @@ type Server struct {
 	longestAnswered atomic.Int64
 	// largestAnswered is the size in bytes of the largest request that has had output.
 	largestAnswered atomic.Int64
+	// known has the requests that are known to be good.
+	known knownRequests
+	// overtaken finds the requests that get no output while later ones finish.
+	overtaken overtaken
 	// crashes finds the request that crashes the server.
 	crashes crashes
 	// recent counts the server's responses, for its share of the traffic in status.

@@ -38,6 +38,10 @@ type Visit struct {
 	outputs uint64
 	// badInput is set if the response is a 5xx that the request has caused.
 	badInput bool
+	// sent is the request as the server got it. It has no URL unless it is fit to be replayed.
+	sent knownRequest
+	// failed is set once the server has failed the request, also with an unusable answer.
+	failed atomic.Bool
 	// counted is set once the attempt has a result.
 	counted atomic.Bool
 	// resumeWarming lets the server take warming requests again. It may be nil.
@@ -114,6 +118,8 @@ func (v *Visit) Send(req *http.Request) (*http.Response, *protocol.Failure) {
 	if failure := v.awaitTurn(req.Context()); failure != nil {
 		return nil, failure
 	}
+
+	v.noteRequest(req)
 
 	// A streamed or large upload may outlast the lease.
 	longUpload := v.request.GRPC || req.ContentLength < 0 || req.ContentLength > buffer.SmallBody
@@ -235,6 +241,9 @@ func (v *Visit) countsForShare() bool {
 func (v *Visit) End() {
 	if v == nil {
 		return
+	}
+	if v.mayHaveHung() {
+		v.noteFailure(hung)
 	}
 	v.leave()
 	if v.resumeWarming != nil {

@@ -79,7 +79,8 @@ var healthSettings = []Setting{
 		Implied: valueText(tracker.Defaults.Canaries),
 		Help: "Consecutive failed canary requests after which the model server has failed. Not for " +
 			"grpc.",
-		Details: "They must span at least this many times --instance-stall-idle.",
+		Details: "They must span at least this many times --instance-stall-idle. With a gate, errors are " +
+			"3s apart unless that is set.",
 	},
 	{
 		Key:     "instances[].canary.blind",

@@ -73,6 +73,17 @@ func (r *Request) NoteResponse(node string, status int, engineFailed func() bool
 	return true
 }
 
+// RuleOut reports whether another server than a node's can take the request now. If so, that node does
+// not get it again.
+func (r *Request) RuleOut(node string) bool {
+	hasOther := slices.ContainsFunc(r.Usable(r.pool.Working()), func(s balance.Server) bool { return s.Node != node })
+	if !hasOther || !r.exchange.Body.Replayable() {
+		return false
+	}
+	r.refusals.nodes = append(r.refusals.nodes, node)
+	return true
+}
+
 // forgetRefusals lets a queued request use the servers again that gave it errors, once they have all
 // left the pool. They come back restarted.
 func (r *Request) forgetRefusals() {

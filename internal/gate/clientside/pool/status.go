@@ -39,6 +39,9 @@ func (p *Pool) Problems() []problem.Problem {
 		case server.Failing && slices.ContainsFunc(servers, func(s balance.Server) bool { return !s.Failing }):
 			problems = append(problems, problem.New(problem.ServerErrors, subject,
 				degraded, p.group, server.Node, "fails its requests").Fix("check its log"))
+		case server.Unreliable != "":
+			problems = append(problems, problem.New(problem.ServerErrors, subject,
+				"the model server of group %s on %s %s", p.group, server.Node, server.Unreliable).Fix("check its log"))
 		case server.Slowdown > 0:
 			slower := fmt.Sprintf("is %.0f times slower than its peers", server.Slowdown)
 			problems = append(problems, problem.New(problem.ServerSlow, subject,
