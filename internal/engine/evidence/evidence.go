@@ -158,6 +158,8 @@ type Suspicion struct {
 	Stuck time.Duration
 	// Brief is set if that is too short to eject the server.
 	Brief bool
+	// PromptTime is how much of Stuck a long prompt may explain.
+	PromptTime time.Duration
 	// LongestAnswered is the longest wait that has ever ended well on this model.
 	LongestAnswered time.Duration
 	// PartlyIdle is set if one of its engines has no requests while another has a queue. That

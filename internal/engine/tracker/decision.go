@@ -223,6 +223,7 @@ func (t *Tracker) suspicion() evidence.Suspicion {
 	suspicion := evidence.Suspicion{
 		Doubtful:   t.isDoubtful(),
 		Stuck:      t.briefStall(),
+		PromptTime: t.promptTime(),
 		Slowdown:   t.slowdown(),
 		PartlyIdle: t.counters.latest.Queued > 0 && t.hasIdleEngine(),
 		Slowed:     t.fault.code == condition.Slow,

@@ -155,6 +155,15 @@ func (t *Tracker) mayBePrompt() bool {
 	return !t.countsSteps() || t.counters.changedAt >= t.progressAt || t.clients.unansweredAt >= t.progressAt
 }
 
+// promptTime returns evidence.Suspicion.PromptTime. A CPU reads a prompt for minutes, and most servers keep
+// one busy while they wait for their GPU.
+func (t *Tracker) promptTime() time.Duration {
+	if t.work.CPU == evidence.CPUIdle {
+		return minWaitLimit
+	}
+	return t.cfg.Prefill
+}
+
 // workLimit returns how long a request without output may take. Only the counters or an idle CPU
 // speak against longer work, so without those it gets twice the time.
 func (t *Tracker) workLimit() time.Duration {

@@ -390,3 +390,18 @@ func TestStall_AnEngineThatCrawlsIsReported(t *testing.T) {
 		}
 	}
 }
+
+func TestStall_AnIdleCPUReadsNoPromptForLong(t *testing.T) {
+	for cpu, want := range map[evidence.CPU]time.Duration{
+		evidence.CPUIdle:    30 * second,
+		evidence.CPUBusy:    5 * time.Minute,
+		evidence.CPUUnknown: 5 * time.Minute,
+	} {
+		w := counting(t)
+		w.seen.CPU = cpu
+		w.run(second, w.streams)
+		if got := w.Decision().Suspicion.PromptTime; got != want {
+			t.Errorf("with the CPU in state %v, a prompt may take %v, want %v", cpu, got, want)
+		}
+	}
+}

@@ -10,9 +10,8 @@ import (
 const (
 	// maxFailures is how many servers may fail with one request, unless they are down.
 	maxFailures = 3
-	// maxCrashes is that number if they are down, so that a bystander outlasts the cause.
-	maxCrashes = 5
-	// maxLosses bounds the attempts that are lost for any reason.
+	// maxLosses bounds the attempts that are lost for any reason. A request that causes crashes ends
+	// sooner, so the others outlast it.
 	maxLosses = 8
 )
 
@@ -72,14 +71,13 @@ type Allowance struct {
 }
 
 // MayRun reports whether the request may have another attempt.
-func (a Allowance) MayRun() bool { return a.Failures < maxCrashes && a.losses < maxLosses }
+func (a Allowance) MayRun() bool { return a.losses < maxLosses }
 
 // NeedsCrash reports whether one more failure ends the request, unless its server is down.
 func (a Allowance) NeedsCrash() bool { return a.Failures+1 >= maxFailures }
 
 // LastTry reports whether one more failure of any kind ends the request.
 func (a Allowance) LastTry() bool {
-	a.Failures++
 	a.losses++
 	return !a.MayRun()
 }

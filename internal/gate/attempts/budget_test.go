@@ -14,8 +14,8 @@ func TestBudget(t *testing.T) {
 	}{
 		"one failed server":            {failures: 1, mayRun: true},
 		"two":                          {failures: 2, mayRun: true, needsCrash: true},
-		"four":                         {failures: 4, mayRun: true, needsCrash: true, lastTry: true},
-		"five":                         {failures: 5, needsCrash: true, lastTry: true},
+		"seven":                        {failures: 7, mayRun: true, needsCrash: true, lastTry: true},
+		"eight":                        {failures: 8, needsCrash: true, lastTry: true},
 		"one, and network failures":    {failures: 1, links: 6, mayRun: true, lastTry: true},
 		"network failures without end": {links: 8, lastTry: true},
 	} {

@@ -21,7 +21,7 @@ func (c Causes) Has(requestID string) bool {
 }
 
 // IsUnusuallyLarge reports whether a request of a size may stall a server that has answered none above
-// largestAnswered. No time tells such a stall from a hang, because a CPU reads a prompt for minutes.
+// largestAnswered.
 func IsUnusuallyLarge(size, largestAnswered int64) bool {
 	const ordinary = 1 << 10
 	return size > max(ordinary, 2*largestAnswered)

@@ -43,14 +43,19 @@ func (c *call) screenDocument(dest target, res *http.Response) *protocol.Failure
 // retriesUnusable reports whether another server gets the request after an unusable answer. Otherwise
 // the client gets that answer.
 func (c *call) retriesUnusable(dest target) bool {
-	node := dest.name(c.Config.Node)
-	c.gotUnusable = c.hasRetriedUnusable || !c.balancing.RuleOut(node)
+	c.gotUnusable = !c.canRetryUnusable(dest)
 	if c.gotUnusable {
 		return false
 	}
+	node := dest.name(c.Config.Node)
+	c.balancing.RuleOut(node)
 	c.hasRetriedUnusable = true
 	c.noteOutdone(node)
 	return true
+}
+
+func (c *call) canRetryUnusable(dest target) bool {
+	return !c.hasRetriedUnusable && c.balancing.CanLeave(dest.name(c.Config.Node))
 }
 
 // screenStream has a resumable stream end like a lost one if its beginning is unusable, before the
@@ -64,7 +69,8 @@ func (c *call) screenStream(dest target, res *http.Response, stream *resumable) 
 	}
 }
 
-// screenedStream holds a stream back only while all of its text is one repeated mark.
+// screenedStream holds a stream back only while all of its text is one repeated mark, and another server
+// could be asked.
 type screenedStream struct {
 	source io.Reader
 	call   *call
@@ -94,7 +100,8 @@ func (s *screenedStream) Read(p []byte) (int, error) {
 }
 
 func (s *screenedStream) mustHold() bool {
-	return s.err == nil && s.judge != nil && !s.hasOutput && s.judge.LooksGarbled()
+	isUndecided := s.err == nil && s.judge != nil && !s.hasOutput
+	return isUndecided && s.judge.LooksGarbled() && s.call.canRetryUnusable(s.dest)
 }
 
 // readAndJudge reads once from the server into held, by way of scratch.

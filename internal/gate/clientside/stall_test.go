@@ -55,15 +55,20 @@ func newSpilling(t *testing.T, first, second http.Handler) *spilling {
 
 func TestStall_TheRequestThatMayBeTheCauseStays(t *testing.T) {
 	long := `{"messages":[{"role":"user","content":"` + strings.Repeat("word ", 1000) + `"}]}`
+	document := strings.Replace(long, "word", strings.Repeat("x", 100_000), 1)
 	for name, c := range map[string]struct {
 		body string
 		// answered is a request that the other server has answered, or empty.
 		answered string
-		stays    bool
+		// promptTime is how much of a stall of 4 minutes a prompt may explain.
+		promptTime time.Duration
+		stays      bool
 	}{
-		"a long prompt":               {body: long, stays: true},
-		"one that another has served": {body: long, answered: long},
-		"an ordinary request":         {body: "{}"},
+		"a long prompt":               {body: long, promptTime: 5 * time.Minute, stays: true},
+		"one that would be done":      {body: long, promptTime: 30 * time.Second},
+		"a document":                  {body: document, promptTime: 30 * time.Second, stays: true},
+		"one that another has served": {body: long, answered: long, promptTime: 5 * time.Minute},
+		"an ordinary request":         {body: "{}", promptTime: 5 * time.Minute},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -95,6 +100,7 @@ func TestStall_TheRequestThatMayBeTheCauseStays(t *testing.T) {
 
 				ejected := stalledStatus
 				ejected.Suspicion.Stuck = 4 * time.Minute
+				ejected.Suspicion.PromptTime = c.promptTime
 				s.status.Store(&ejected)
 				wait.Elapse(8 * time.Second)
 				copies := len(second.arrived)

@@ -151,12 +151,13 @@ func movesWithLease(attempt *exchange.Attempt) bool {
 // canYield reports whether requests wait under the server's lease, and the role of primary can move
 // without losing one, passing on one that may be the cause of a stall, or killing the server.
 func (s *Server) canYield(running []*exchange.Attempt, now time.Time) bool {
+	status := s.status()
 	heldUp := false
 	for _, attempt := range running {
 		if attempt.Kind() != attempts.Leased || attempt.Request.Info.SkipsEngine {
 			continue
 		}
-		if s.mayBeCause(attempt) || !movesWithLease(attempt) {
+		if s.mayBeCause(attempt, status) || !movesWithLease(attempt) {
 			return false
 		}
 		heldUp = heldUp || waitOf(attempt, now) >= heldUpAfter

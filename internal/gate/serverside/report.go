@@ -57,7 +57,7 @@ func (s *Server) reportWithoutPace() balance.Report {
 		LargestAnswered: s.largestAnswered.Load(),
 	}
 	if report.Stalled {
-		report.Causes = s.causes()
+		report.Causes = s.causes(status)
 	}
 	report.Queued = waitingOf(report.Running, status)
 	report.Draining = s.demoting() || status.Isolated || s.slots.withdrawn.Load() > 0

@@ -9,27 +9,34 @@ import (
 	"github.com/hastate/hastate/internal/gate/exchange"
 )
 
+// slowReading is the time per byte of a prompt on a CPU.
+const slowReading = 3 * time.Millisecond
+
 // stalled reports whether the health checks find that the server makes no progress.
 func (s InstanceStatus) stalled() bool {
 	return s.Suspicion.Stuck > 0 && !s.Failed
 }
 
 // causes returns the requests that stay with a stalled server, because it may be working on them.
-func (s *Server) causes() (causes balance.Causes) {
+func (s *Server) causes(status InstanceStatus) (causes balance.Causes) {
 	if s.slots.yielding.Load() {
 		return "" // all requests have to leave
 	}
 	for _, attempt := range s.runningAttempts() {
-		if s.mayBeCause(attempt) {
+		if s.mayBeCause(attempt, status) {
 			causes = causes.With(attempt.Request.ID)
 		}
 	}
 	return causes
 }
 
-// mayBeCause reports whether an attempt could stall the next server too.
-func (s *Server) mayBeCause(attempt *exchange.Attempt) bool {
-	return awaitsFirstOutput(attempt) && balance.IsUnusuallyLarge(attempt.Request.Length, s.largestAnswered.Load())
+// mayBeCause reports whether the server may still be reading an attempt's prompt, which could then stall
+// the next server too.
+func (s *Server) mayBeCause(attempt *exchange.Attempt, status InstanceStatus) bool {
+	size := attempt.Request.Length
+	mayTake := max(status.Suspicion.PromptTime, time.Duration(size)*slowReading)
+	isLarge := balance.IsUnusuallyLarge(size, s.largestAnswered.Load())
+	return awaitsFirstOutput(attempt) && isLarge && status.Suspicion.Stuck < mayTake
 }
 
 func awaitsFirstOutput(attempt *exchange.Attempt) bool {

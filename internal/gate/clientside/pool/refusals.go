@@ -73,16 +73,14 @@ func (r *Request) NoteResponse(node string, status int, engineFailed func() bool
 	return true
 }
 
-// RuleOut reports whether another server than a node's can take the request now. If so, that node does
-// not get it again.
-func (r *Request) RuleOut(node string) bool {
+// CanLeave reports whether another server than a node's can take the request now.
+func (r *Request) CanLeave(node string) bool {
 	hasOther := slices.ContainsFunc(r.Usable(r.pool.Working()), func(s balance.Server) bool { return s.Node != node })
-	if !hasOther || !r.exchange.Body.Replayable() {
-		return false
-	}
-	r.refusals.nodes = append(r.refusals.nodes, node)
-	return true
+	return hasOther && r.exchange.Body.Replayable()
 }
+
+// RuleOut keeps a node from getting the request again.
+func (r *Request) RuleOut(node string) { r.refusals.nodes = append(r.refusals.nodes, node) }
 
 // forgetRefusals lets a queued request use the servers again that gave it errors, once they have all
 // left the pool. They come back restarted.
