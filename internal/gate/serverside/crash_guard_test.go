@@ -211,6 +211,30 @@ func TestCrashGuard_AnotherServerReplacesOneThatIsGone(t *testing.T) {
 	}
 }
 
+func TestCrashGuard_ThePrimaryWaitsForAStandby(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newCrashingPool(t)
+		entry := p.witness(t, "w1")
+		p.send(t, entry, gatetest.Poison, http.StatusServiceUnavailable, "", 2)
+		p.cured.Store(true)
+
+		var crashed string
+		for _, n := range p.nodes {
+			if _, has := p.ran.Load(n.ID); has {
+				crashed = n.ID
+			} else {
+				n.World.Serve(n, 8)
+			}
+		}
+		world := entry.World
+		unbalanced := world.Add("w2", nil, gatetest.WithKeys(t), holdBriefly, gatetest.InferenceGroup)
+		world.SetStandbys()
+		p.send(t, unbalanced, gatetest.Poison, http.StatusServiceUnavailable, "", 2)
+		world.SetStandbys(crashed)
+		p.send(t, unbalanced, gatetest.Poison, http.StatusOK, "", 2)
+	})
+}
+
 func TestCrashGuard_ConfinedRequestsStartInTurns(t *testing.T) {
 	for name, queued := range map[string]int{"a server with room": 0, "a full server": 1} {
 		t.Run(name, func(t *testing.T) {

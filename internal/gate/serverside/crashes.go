@@ -103,8 +103,13 @@ func (v *Visit) checkConfinement() *protocol.Failure {
 		return time.Since(record.CrashedAt()) < restartGrace || cfg.Cluster.Expects(v.server.Group, node)
 	}
 	servers := record.Servers()
-	hasChoice := v.placement != nil
-	belongsElsewhere := hasChoice && !slices.Contains(servers, cfg.Node) && slices.ContainsFunc(servers, isExpected)
+	belongsElsewhere := !slices.Contains(servers, cfg.Node) && slices.ContainsFunc(servers, isExpected)
+
+	// A request that only the primary may serve cannot go back. It waits until one of them could take over.
+	isBack := func(node string) bool { return slices.Contains(cfg.Cluster.Standbys(v.server.Group), node) }
+	if v.placement == nil && slices.ContainsFunc(servers, isBack) {
+		belongsElsewhere = false
+	}
 	if belongsElsewhere || (record.IsCause && v.request.Lost()) {
 		const reason = "the request waits for the model server that has crashed with it"
 		return protocol.Refuse(protocol.RefusedSuspect+record.Encode(time.Now()), reason)
