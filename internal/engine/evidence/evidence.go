@@ -68,7 +68,8 @@ type Work struct {
 	LastFailed bool
 	// LastVoid is set if the latest bad answer was a vector without values.
 	LastVoid bool
-	// Served is the latest small request that it has answered quickly and well, or nil.
+	// Served stands for the latest small requests that it has answered quickly and well. It changes with each
+	// of those, and is nil before the first.
 	Served Request
 	// Outdone is what the model's other servers have shown about its failures.
 	Outdone Outdone

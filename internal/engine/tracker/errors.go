@@ -45,7 +45,7 @@ func (t *Tracker) refusesOrFails(within time.Duration) bool {
 func (t *Tracker) whyUnreliable() string {
 	isShunned := t.clients.shunnedAt > 0 && t.now-t.clients.shunnedAt >= shunTime
 	switch count := t.work.Outdone.Count; {
-	case count >= suspiciousRun:
+	case count >= suspiciousRun && !t.work.Outdone.Mutual:
 		return fmt.Sprintf("has failed %d requests that other servers then served", count)
 	case isShunned && !t.hasRequestSince(t.clients.shunnedAt) && t.work.HasReplacement():
 		return "has refused or failed all requests for over a minute, so the gates avoid it"

@@ -10,13 +10,19 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
+// chanceErrors is how often in a row a server that serves others may fail a request by chance. A model that
+// samples may answer it badly most of the time.
+const chanceErrors = 8
+
 // proof is a client's request that is known to be good, and what the server has made of it since it was
 // suspected. It outlives the process.
 type proof struct {
 	request evidence.Request
 	// isPartial is set if the server may still serve other kinds of request.
 	isPartial bool
-	fault     fault
+	// forgiven is how many failures prove nothing.
+	forgiven int
+	fault    fault
 }
 
 // replays is what is known about the replays of such requests in one process.
@@ -71,10 +77,22 @@ func (t *Tracker) chooseProof() bool {
 	isNew := outdone.Request != nil && outdone.Request != t.proof.request
 	isOneSided := outdone.Hung || (outdone.Count >= suspiciousRun && !outdone.Mutual)
 	if isNew && isOneSided && t.replays.uncured == nil {
-		t.proof = proof{request: outdone.Request, isPartial: true}
+		t.proof = proof{request: outdone.Request, isPartial: true, forgiven: chanceErrors}
+		if outdone.Hung {
+			t.proof.forgiven = 1 // it may have met a pause
+		}
 		return true
 	}
 	return false
+}
+
+// isRefuted reports whether clients have shown that the replays' failures are not the server's: it has served
+// one since, or it has served a request like this one for another server.
+func (t *Tracker) isRefuted() bool {
+	if t.proof.isPartial {
+		return t.proof.forgiven == chanceErrors && t.work.Outdone.Mutual
+	}
+	return t.work.Served != t.proof.request
 }
 
 // ReplayEnded records the result of evidence.Request.Replay.
@@ -86,7 +104,9 @@ func (t *Tracker) ReplayEnded(now time.Time, defect string) {
 	t.replays.running = false
 
 	switch {
-	case defect == "", defect == evidence.Missing && t.succeededAt <= t.replays.sentAt: // it may be paused
+	case defect == "",
+		t.isRefuted(),
+		defect == evidence.Missing && t.succeededAt <= t.replays.sentAt: // it may be paused
 		t.proof.fault = fault{}
 	case t.proof.fault.restarted:
 		t.replays.uncured = t.proof.request
@@ -113,17 +133,17 @@ func (t *Tracker) proofReason(defect string) string {
 	return "its answers to a request that it has served before are " + defect
 }
 
-// isDisproved reports whether a replay ejects the server. One that serves others gets a second chance.
+// isDisproved reports whether a replay ejects the server. That lasts through a restart.
 func (t *Tracker) isDisproved() bool {
 	fault := t.proof.fault
-	return fault.code != condition.None && (!t.proof.isPartial || fault.count > 1)
+	return fault.count > t.proof.forgiven || (fault.restarted && !t.proof.isPartial)
 }
 
 // proofNeedsRestart reports whether replays have failed often enough. If the server may still serve
 // others, another must work, and its load must not explain the latest failure.
 func (t *Tracker) proofNeedsRestart() bool {
 	fault := t.proof.fault
-	if fault.count < t.cfg.Canaries || t.now-fault.since < t.proofTime() {
+	if fault.count < t.cfg.Canaries || !t.isDisproved() || t.now-fault.since < t.proofTime() {
 		return false
 	}
 	servesNobody := !t.proof.isPartial && t.work.BadAnswers >= suspiciousRun && !t.hasRequestSince(fault.since)

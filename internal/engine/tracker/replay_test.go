@@ -60,6 +60,31 @@ func TestReplay_ARequestThatHasGoneBadCostsOneRestart(t *testing.T) {
 	w.stays(ok, time.Hour, func() { w.seen.BadAnswers++ })
 }
 
+func TestReplay_AClientsSuccessRefutesIt(t *testing.T) {
+	w := failing(t)
+	w.defect = evidence.Errors
+	w.becomes(ejected, 0, second, nil)
+	w.seen.Served = goodRequest("another")
+	w.seen.BadAnswers = 0
+	w.becomes(ok, 0, 4*second, nil)
+	w.stays(ok, time.Minute, nil)
+}
+
+func TestReplay_OneKindOfRequestGetsBadAnswers(t *testing.T) {
+	outdone := func() *world {
+		w := counting(t)
+		w.seen.Outdone = evidence.Outdone{Count: suspiciousRun, Request: goodRequest("JSON")}
+		w.defect = evidence.Empty
+		w.stays(ok, 20*second, nil) // that may be chance
+		return w
+	}
+	outdone().becomes(restarted, 0, 10*second, nil)
+
+	w := outdone()
+	w.seen.Outdone.Mutual = true
+	w.stays(ok, time.Minute, nil)
+}
+
 func TestReplay_JudgesVectorsThatACanaryDoesNotRead(t *testing.T) {
 	w := counting(t)
 	w.seen.Served = goodRequest("served")
@@ -113,6 +138,9 @@ func TestUnreliable(t *testing.T) {
 	w.seen.Outdone.Count = suspiciousRun
 	w.stays(ok, second, nil)
 	wantUnreliable(w, "has failed 3 requests")
+	w.seen.Outdone.Mutual = true
+	w.stays(ok, second, nil)
+	wantUnreliable(w, "")
 
 	w = opaque(t)
 	refuses := func() { w.seen.Refusals++ }

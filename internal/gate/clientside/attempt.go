@@ -21,6 +21,7 @@ func (g *Gate) try(call *call, dest target, out *http.Request) (*http.Response, 
 		return nil, failure
 	}
 
+	call.balancing.NoteAttempt()
 	res, failure := g.runAttempt(ctx, call, dest, out)
 	if failure == nil {
 		return res, nil
@@ -192,7 +193,7 @@ func (g *Gate) send(call *call, dest target, req *http.Request) (*http.Response,
 // req its body.
 func (g *Gate) beforeSend(call *call, dest target, req *http.Request) *protocol.Failure {
 	if dest.local == nil && call.Digest != "" {
-		digest := protocol.Digest{ID: call.Digest, Moved: call.Moved(), Lost: call.Lost()}
+		digest := protocol.Digest{ID: call.Digest, Moved: call.Moved(), Lost: call.Lost(), GotError: call.GotError()}
 		req.Header.Set(protocol.HeaderDigest, digest.Encode())
 	}
 

@@ -48,7 +48,7 @@ func (c *call) retriesUnusable(dest target) bool {
 		return false
 	}
 	node := dest.name(c.Config.Node)
-	c.balancing.RuleOut(node)
+	c.balancing.Skip(node)
 	c.hasRetriedUnusable = true
 	c.noteOutdone(node)
 	return true

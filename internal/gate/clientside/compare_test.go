@@ -3,6 +3,7 @@
 package clientside_test
 
 import (
+	"cmp"
 	"io"
 	"net/http"
 	"strings"
@@ -21,6 +22,7 @@ const (
 	embeddingsPath = "/v1/embeddings"
 	goodVector     = `{"data":[{"embedding":[0.6,0.8]}]}`
 	voidVector     = `{"data":[{"embedding":[0,0]}]}`
+	serverError    = "it has failed"
 	goodText       = `{"choices":[{"message":{"content":"a word"},"finish_reason":"stop"}]}`
 )
 
@@ -28,6 +30,8 @@ const (
 type answering struct {
 	answer atomic.Value
 	calls  atomic.Int64
+	// hasLostFile makes it fail the requests with "gone".
+	hasLostFile atomic.Bool
 }
 
 func newAnswering(answer string) *answering {
@@ -43,6 +47,10 @@ func (a *answering) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	a.calls.Add(1)
 	answer, _ := a.answer.Load().(string)
+	if answer == serverError || (strings.Contains(string(body), "gone") && a.hasLostFile.Load()) {
+		http.Error(w, serverError, http.StatusInternalServerError)
+		return
+	}
 	if !strings.HasPrefix(answer, "data:") {
 		w.Header().Set("Content-Type", "application/json")
 		_, _ = io.WriteString(w, answer)
@@ -115,6 +123,51 @@ func TestUnusableAnswer_IsTriedOnAnotherServer(t *testing.T) {
 	}
 }
 
+func TestUnusableAnswer_IsBetterThanAnError(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		nines := strings.Replace(goodText, "a word", "999999", 1)
+		s := newSpilling(t, newAnswering(nines), newAnswering(serverError))
+		wait.Elapse(10 * time.Second) // for the reports
+		res, text := gatetest.Ask(t, s.entry, "POST", gatetest.ChatPath, `{"messages":[{"content":"marmot"}]}`)
+		if res.StatusCode != http.StatusOK || text != nines {
+			t.Errorf("%s: %s", res.Status, text)
+		}
+	})
+}
+
+func TestBadRequest_CountsOnlyAtItsFirstServer(t *testing.T) {
+	for _, entryID := range []string{"n1", "n2"} {
+		synctest.Test(t, func(t *testing.T) {
+			first, second := newAnswering(serverError), newAnswering(serverError)
+			world := newSpilling(t, first, second).entry.World
+			wait.Elapse(10 * time.Second) // for the reports
+			gatetest.Ask(t, world.Node(entryID), "POST", embeddingsPath, `{"input":"marmot"}`)
+			wait.Elapse(time.Second)
+			atFirst := world.Node("n1").Gate.Work("default").BadAnswers
+			atSecond := world.Node("n2").Gate.Work("default").BadAnswers
+			if second.calls.Load() != 1 || atFirst != 1 || atSecond != 0 {
+				t.Errorf("through %s, the servers have %d and %d bad answers", entryID, atFirst, atSecond)
+			}
+		})
+	}
+}
+
+func TestServedRequest_ThatHasGoneBadProvesNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		first := newAnswering(goodVector)
+		s := newSpilling(t, first, newAnswering(goodVector))
+		gatetest.Ask(t, s.entry, "POST", embeddingsPath, `{"input":"marmot"}`)
+		for range 10 {
+			gatetest.Ask(t, s.entry, "POST", embeddingsPath, `{"input":"marmot","file":"gone"}`)
+		}
+		wait.Elapse(time.Second)
+		first.hasLostFile.Store(true)
+		if defect := s.first.Gate.Work("default").Served.Replay(t.Context()); defect != "" {
+			t.Errorf("the defect is %q", defect)
+		}
+	})
+}
+
 func TestServedRequest_StandsInForACanary(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		first := newAnswering(goodVector)
@@ -139,13 +192,20 @@ func TestOvertakenRequest_IsHedged(t *testing.T) {
 		queued  int
 		running int
 		later   string
-		hedged  bool
+		// isOpaque is set for a server without counters.
+		isOpaque bool
+		// path is for a request that generates no text.
+		path   string
+		hedged bool
 	}{
-		"it is in the queue":      {running: 1, queued: 1, later: `{"prompt":"marmot"}`, hedged: true},
-		"it is only long":         {running: 1, later: `{"prompt":"marmot"}`},
-		"the server runs nothing": {queued: 1, hedged: true},
-		"the server is full":      {running: 1, queued: 1},
-		"an urgent one passes":    {running: 1, queued: 1, later: `{"priority":-1,"prompt":"marmot"}`},
+		"no counters, and text may be long": {isOpaque: true, later: `{"prompt":"marmot"}`},
+		"no counters, and it is overdue":    {isOpaque: true, path: embeddingsPath, later: `{"prompt":"marmot"}`, hedged: true},
+		"no counters, and it is alone":      {isOpaque: true, path: embeddingsPath},
+		"it is in the queue":                {running: 1, queued: 1, later: `{"prompt":"marmot"}`, hedged: true},
+		"it is only long":                   {running: 1, later: `{"prompt":"marmot"}`},
+		"the server runs nothing":           {queued: 1, hedged: true},
+		"the server is full":                {running: 1, queued: 1},
+		"an urgent one passes":              {running: 1, queued: 1, later: `{"priority":-1,"prompt":"marmot"}`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -159,13 +219,17 @@ func TestOvertakenRequest_IsHedged(t *testing.T) {
 				})
 				s := newSpilling(t, first, second)
 				client := gatetest.Visit(t, s.entry)
-				client.Send(gatetest.RawRequest("POST", gatetest.ChatPath, "{}"))
+				client.Send(gatetest.RawRequest("POST", cmp.Or(c.path, gatetest.ChatPath), "{}"))
 				<-stuck.arrived
 				wait.Elapse(time.Second)
 				if c.later != "" {
 					gatetest.Ask(t, s.entry, "POST", gatetest.TextPath, c.later)
 				}
-				s.status.Store(&serverside.InstanceStatus{Steps: 7, Running: c.running, Queued: c.queued})
+				status := serverside.InstanceStatus{Steps: 7, Running: c.running, Queued: c.queued}
+				if c.isOpaque {
+					status.Steps = 0
+				}
+				s.status.Store(&status)
 
 				wait.Elapse(6 * time.Second)
 				if hedged := len(second.arrived) > 0; hedged != c.hedged {

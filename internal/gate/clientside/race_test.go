@@ -73,7 +73,7 @@ func newManual(name string) *manual {
 }
 
 func (m *manual) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if r.URL.Path != gatetest.ChatPath {
+	if r.URL.Path != gatetest.ChatPath && r.URL.Path != embeddingsPath {
 		return
 	}
 	_, _ = io.Copy(io.Discard, r.Body)

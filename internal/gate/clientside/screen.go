@@ -36,6 +36,7 @@ func (g *Gate) screenResponse(call *call, dest target, res *http.Response) *prot
 
 	if dest.balanced && res.StatusCode == http.StatusInternalServerError {
 		call.noteOutdone(dest.name(g.cfg.Node))
+		call.Result.GotError = true
 	}
 
 	// A limit of the client holds at every server.

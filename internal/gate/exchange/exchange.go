@@ -71,6 +71,8 @@ type Result struct {
 	Retries      int
 	// Lost is set once a server has failed while it had the request.
 	Lost bool
+	// GotError is set once a server of a pool has answered it with 500.
+	GotError bool
 	// Held is how long the request has waited for a primary.
 	Held time.Duration
 	// Queued is how long the request has waited for a slot in a full pool.

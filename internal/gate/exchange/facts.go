@@ -82,6 +82,8 @@ type Sender struct {
 	Moved bool
 	// Lost is protocol.Digest.Lost.
 	Lost bool
+	// GotError is protocol.Digest.GotError.
+	GotError bool
 	// Prefilled is protocol.HeaderPrefilled. An application gate's own probes have none.
 	Prefilled string
 }

@@ -52,6 +52,9 @@ func (e *Exchange) Moved() bool { return e.Result.Retries > 0 || e.From.Moved }
 // Lost reports whether a server has failed while it had the request.
 func (e *Exchange) Lost() bool { return e.Result.Lost || e.From.Lost }
 
+// GotError reports whether a server of a pool has answered the request with 500.
+func (e *Exchange) GotError() bool { return e.Result.GotError || e.From.GotError }
+
 // MaxKept returns how full the gate's buffer may get with the request's body. On a route with
 // client limits, half of the buffer is reserved for clients with few requests in progress.
 func (e *Exchange) MaxKept() int64 {

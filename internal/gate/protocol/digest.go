@@ -12,9 +12,10 @@ const (
 	maxDigest = 16
 	movedMark = "moved"
 	lostMark  = "lost"
+	errorMark = "error"
 )
 
-// Digest is what a server's gate needs to find the cause of a crash.
+// Digest is what a server's gate needs to find the cause of a crash or an error.
 type Digest struct {
 	// ID identifies what the client has sent, also in a continuation.
 	ID string
@@ -22,6 +23,8 @@ type Digest struct {
 	Moved bool
 	// Lost is set if a server has failed while it had the request. It implies Moved.
 	Lost bool
+	// GotError is set if another server has answered the request with 500. It implies Moved.
+	GotError bool
 }
 
 // Encode returns the value of HeaderDigest.
@@ -29,6 +32,8 @@ func (d Digest) Encode() string {
 	switch {
 	case d.Lost:
 		return d.ID + ";" + lostMark
+	case d.GotError:
+		return d.ID + ";" + errorMark
 	case d.Moved:
 		return d.ID + ";" + movedMark
 	}
@@ -41,5 +46,5 @@ func ReadDigest(header http.Header) Digest {
 	if len(id) > maxDigest {
 		return Digest{}
 	}
-	return Digest{ID: id, Moved: mark == movedMark || mark == lostMark, Lost: mark == lostMark}
+	return Digest{ID: id, Moved: mark != "", Lost: mark == lostMark, GotError: mark == errorMark}
 }

@@ -110,6 +110,7 @@ func senderOf(header http.Header) exchange.Sender {
 		AsFallback: header.Get(protocol.HeaderFallback) != "",
 		Moved:      protocol.ReadDigest(header).Moved,
 		Lost:       protocol.ReadDigest(header).Lost,
+		GotError:   protocol.ReadDigest(header).GotError,
 		Prefilled:  header.Get(protocol.HeaderPrefilled),
 		Check:      header.Get(protocol.HeaderCheck) != "",
 		Examine:    header.Get(protocol.HeaderExamine) != "",

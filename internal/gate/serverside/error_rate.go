@@ -69,7 +69,8 @@ func (v *Visit) count(result attemptResult) {
 	if balanced { // it has no epoch, but at the primary it counts for the current lease
 		epoch = v.server.leaseEpoch()
 	}
-	if result.conclusive && !v.request.Info.SkipsEngine {
+	isRequestsFault := result.failed && v.failedElsewhere
+	if result.conclusive && !isRequestsFault && !v.request.Info.SkipsEngine {
 		v.noteResult(result.failed)
 	}
 	if !balanced && epoch == 0 {

@@ -125,7 +125,7 @@ func (g *Gate) Check(now time.Time) {
 
 	for _, server := range g.servers {
 		running := g.cfg.Attempts.At(server.key())
-		server.overtaken.update(running, server.status, now)
+		server.overtaken.update(server, running, now)
 		if len(running) == 0 {
 			continue
 		}

@@ -28,7 +28,7 @@ const hung, notHung = true, false
 type knownRequests struct {
 	mu sync.Mutex
 	// served is evidence.Work.Served.
-	served *knownRequest
+	served *servedRequests
 	// comparisons is a ring of the latest failures, and next its oldest entry.
 	comparisons [32]comparison
 	next        int
@@ -66,7 +66,7 @@ func (v *Visit) noteServed() {
 	request.timeout = 2 * quickAnswer
 	server.known.mu.Lock()
 	defer server.known.mu.Unlock()
-	server.known.served = &request
+	server.known.served = server.known.served.with(&request)
 }
 
 // noteFailure records that the server has failed the request, in case another then serves it.
@@ -147,7 +147,7 @@ func (k *knownRequests) addTo(work *evidence.Work, status InstanceStatus, now ti
 
 	work.Outdone = k.outdone
 	work.Outdone.Mutual = now.Sub(k.wonAt) < mutualTime
-	if k.served != nil && k.served.model == status.Model {
+	if k.served != nil && k.served[0].model == status.Model {
 		work.Served = k.served
 	}
 }

@@ -17,6 +17,10 @@ const (
 	overtakenInterval = 250 * time.Millisecond
 	// maxOvertaken bounds how many of them are hedged at once.
 	maxOvertaken = 8
+	// overdueFactor is how many times the model's longest wait a request without a stream may take.
+	overdueFactor = 3
+	// minTextWait is how long it may take in any case if it generates text.
+	minTextWait = 30 * time.Second
 )
 
 // overtaken finds the small requests that a working server passes over, as when its threads for grammars
@@ -62,7 +66,7 @@ func (v *Visit) mayHaveHung() bool {
 }
 
 // update searches the server's running attempts, if that is due.
-func (o *overtaken) update(running []*exchange.Attempt, status func() InstanceStatus, now time.Time) {
+func (o *overtaken) update(server *Server, running []*exchange.Attempt, now time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if now.Sub(o.searchedAt) < overtakenInterval {
@@ -74,24 +78,35 @@ func (o *overtaken) update(running []*exchange.Attempt, status func() InstanceSt
 
 	silent := slices.DeleteFunc(slices.Clone(running), func(a *exchange.Attempt) bool { return !awaitsFirstOutput(a) })
 	slices.SortFunc(silent, func(a, b *exchange.Attempt) int { return b.Began().Compare(a.Began()) })
-	gauges := status()
-	queued := gauges.Queued
-	onlyQueues := queued > 0 && gauges.Running == 0 // the gates then send it no later request
+	status := server.status()
+	queued := status.Queued
+	onlyQueues := queued > 0 && status.Running == 0
+	getsNoLaterRequest := onlyQueues || (status.Suspicion.Wrong != "" && !status.Suspicion.Slowed)
 	count := 0
 	for newer, attempt := range silent {
 		// A response that is not streamed may be silent because it is long. But then only newer requests
-		// are in the server's queue.
+		// are in the server's queue. Without counters, only its age can tell.
 		request := attempt.Request
 		owesOutput := request.Info.Streams && !request.Info.HasTools
 		isQueued := queued > newer || (queued > 0 && earlier.Has(request.ID))
+		isOverdue := status.Steps == 0 && server.isOverdue(attempt, now)
 		isSmall := request.Length <= buffer.SmallBody
 		isOld := now.Sub(attempt.SentAt()) >= oldAfter
-		isCandidate := (owesOutput || isQueued) && isSmall && isOld && count < maxOvertaken
-		if isCandidate && (onlyQueues || o.laterHasFinished(attempt)) {
+		isCandidate := (owesOutput || isQueued || isOverdue) && isSmall && isOld && count < maxOvertaken
+		if isCandidate && (getsNoLaterRequest || o.laterHasFinished(attempt)) {
 			o.found = o.found.With(request.ID)
 			count++
 		}
 	}
+}
+
+// isOverdue reports whether an attempt has waited far longer than any that has ended well on its model.
+func (s *Server) isOverdue(attempt *exchange.Attempt, now time.Time) bool {
+	limit := overdueFactor * time.Duration(s.longestAnswered.Load())
+	if attempt.Request.Info.Generates {
+		limit = max(limit, minTextWait)
+	}
+	return waitOf(attempt, now) >= limit
 }
 
 // laterHasFinished reports whether a request has finished that had no right to pass an attempt. The

@@ -21,6 +21,7 @@ const maxReplayedBody = 256 << 10
 // knownRequest implements evidence.Request. It does not change once the health checks can see it.
 type knownRequest struct {
 	server   *Server
+	digest   string
 	endpoint dialect.Endpoint
 	method   string
 	url      *url.URL
@@ -33,6 +34,40 @@ type knownRequest struct {
 	// hung is set if it got no output here.
 	hung    bool
 	timeout time.Duration
+}
+
+// servedRequests implements evidence.Request with the latest distinct requests that a version has served,
+// the newest first. One is not enough, because it may have gone bad, as when it names a file that is gone.
+// It does not change.
+type servedRequests [4]*knownRequest
+
+// with returns the list after one more request. s may be nil.
+func (s *servedRequests) with(request *knownRequest) *servedRequests {
+	next := &servedRequests{request}
+	if s == nil {
+		return next
+	}
+	count := 1
+	for _, earlier := range s {
+		if earlier != nil && earlier.digest != request.digest && earlier.model == request.model && count < len(next) {
+			next[count] = earlier
+			count++
+		}
+	}
+	return next
+}
+
+// Replay implements evidence.Request. There is a defect only if all requests show one.
+func (s *servedRequests) Replay(ctx context.Context) (defect string) {
+	for _, request := range s {
+		if request == nil {
+			break
+		}
+		if defect = request.Replay(ctx); defect == "" {
+			break
+		}
+	}
+	return defect
 }
 
 // noteRequest keeps what the server gets, if it is small and may run again.
@@ -52,6 +87,7 @@ func (v *Visit) noteRequest(req *http.Request) {
 	}
 	v.sent = knownRequest{
 		server:   v.server,
+		digest:   request.Digest,
 		endpoint: info.Endpoint,
 		method:   req.Method,
 		url:      req.URL,

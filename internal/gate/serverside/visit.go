@@ -38,6 +38,9 @@ type Visit struct {
 	outputs uint64
 	// badInput is set if the response is a 5xx that the request has caused.
 	badInput bool
+	// failedElsewhere is set if another server had answered the request with an error. A second one then
+	// speaks against the request, and not against this server.
+	failedElsewhere bool
 	// sent is the request as the server got it. It has no URL unless it is fit to be replayed.
 	sent knownRequest
 	// failed is set once the server has failed the request, also with an unusable answer.
@@ -56,6 +59,7 @@ func (s *Server) Enter(
 	method string,
 ) (*Visit, *protocol.Failure) {
 	visit := &Visit{server: s, request: attempt.Request, attempt: attempt, placement: placement}
+	visit.failedElsewhere = attempt.Request.GotError()
 	if placement != nil {
 		attempt.Clients = placement.Clients
 		attempt.Unlimited = placement.Limit == 0

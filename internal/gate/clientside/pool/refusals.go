@@ -14,6 +14,9 @@ import (
 type refusals struct {
 	// nodes are those that the request is not sent to again.
 	nodes []string
+	// skipped is the node of Request.Skip, or empty. isSkipping is set until the next attempt.
+	skipped    string
+	isSkipping bool
 	// contextLength is the largest context length of a server that has called the request invalid.
 	contextLength int
 	// serverError is set once one of the nodes has responded with a server error.
@@ -23,7 +26,7 @@ type refusals struct {
 // allow reports whether a server may still accept the request: it has not refused it, and its
 // context is longer than any that the prompt may have exceeded.
 func (r *refusals) allow(server balance.Server) bool {
-	if slices.Contains(r.nodes, server.Node) {
+	if (r.isSkipping && server.Node == r.skipped) || slices.Contains(r.nodes, server.Node) {
 		return false
 	}
 	return r.contextLength == 0 || server.Context > r.contextLength
@@ -65,7 +68,9 @@ func (r *Request) NoteResponse(node string, status int, engineFailed func() bool
 
 	// Undo the note, and let the response pass, if no other server can get the request or if the
 	// engine is dead.
-	canRetry := r.exchange.Body.Replayable() && len(r.Usable(p.Servers())) > 0
+	isSkipped := func(s balance.Server) bool { return s.Node == r.refusals.skipped }
+	hasOther := len(r.Usable(p.Servers())) > 0 || slices.ContainsFunc(r.fitting(p.Servers()), isSkipped)
+	canRetry := r.exchange.Body.Replayable() && hasOther
 	if !canRetry || (exchange.IsServerError(status) && engineFailed()) {
 		r.refusals = before
 		return false
@@ -79,8 +84,19 @@ func (r *Request) CanLeave(node string) bool {
 	return hasOther && r.exchange.Body.Replayable()
 }
 
-// RuleOut keeps a node from getting the request again.
-func (r *Request) RuleOut(node string) { r.refusals.nodes = append(r.refusals.nodes, node) }
+// Skip keeps the next attempt from a node that has answered the request. If that attempt fails, the
+// request may return there.
+func (r *Request) Skip(node string) {
+	r.refusals.skipped = node
+	r.refusals.isSkipping = true
+}
+
+// NoteAttempt records that the request is being sent. r may be nil.
+func (r *Request) NoteAttempt() {
+	if r != nil {
+		r.refusals.isSkipping = false
+	}
+}
 
 // forgetRefusals lets a queued request use the servers again that gave it errors, once they have all
 // left the pool. They come back restarted.
