@@ -42,6 +42,8 @@ type call struct {
 	primaryOnly bool
 	// confined is set once a server's gate has left the request to another server, after crashes.
 	confined bool
+	// hasCrashedServer is set if the request ends because it has crashed the server that it is confined to.
+	hasCrashedServer bool
 	// outdone has the nodes whose servers have answered the request with an error, or unusably.
 	outdone []string
 	// hungAt is the node at which it had no output until its hedge won, or empty.

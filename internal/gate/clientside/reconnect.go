@@ -124,12 +124,13 @@ func (r *resumable) sendEvents(produce func() []byte) {
 
 // serverErrorEvent returns the error event with which the server ended a stream that has failed. It
 // returns "" if there is none, or if the server fails a health check. A healthy server's error
-// concerns the request, so the client gets it as it would without the gate.
+// concerns the request, so the client gets it as it would without the gate. One that the request has
+// crashed may be healthy again by now.
 func (r *resumable) serverErrorEvent() string {
 	call := r.call
 	fault := call.Result.Fault
 	complete := errors.Is(r.finalErr, io.EOF)
-	if complete || fault == nil || fault.Event == "" || r.serverHealth() != http.StatusOK {
+	if complete || call.hasCrashedServer || fault == nil || fault.Event == "" || r.serverHealth() != http.StatusOK {
 		return ""
 	}
 	return fault.Event

@@ -143,6 +143,7 @@ func (c *call) followConfinement(failure *protocol.Failure) *protocol.Failure {
 	}
 	if c.Lost() && attempts.DecodeSuspect(record, time.Now()).IsCause {
 		c.budget.Exhaust()
+		c.hasCrashedServer = true
 		return &protocol.Failure{
 			Status: http.StatusBadGateway,
 			Final:  true,

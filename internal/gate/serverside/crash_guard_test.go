@@ -172,6 +172,32 @@ func TestCrashGuard_ACrashInsideAStream(t *testing.T) {
 	})
 }
 
+func TestCrashGuard_NamesTheCauseInsideAStream(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const fatal = `{"stream":true,"messages":[{"role":"user","content":"poison"}]}`
+		p := newCrashingPool(t)
+		entry := p.witness(t, "w1")
+		var restarts sync.WaitGroup
+		defer restarts.Wait()
+		restarts.Go(func() {
+			for _, crashes := range []int64{2, 3} {
+				retry.PollFor(
+					t.Context(),
+					time.Minute,
+					time.Millisecond,
+					func() bool { return p.crashes.Load() == crashes },
+				)
+				wait.Elapse(2500 * time.Millisecond) // after the stream's error, and before its next attempt
+				p.restart()
+			}
+		})
+		_, text, _ := gatetest.TryAsk(t, entry, "POST", gatetest.ChatPath, fatal, "X-Api-Key", "k1")
+		if !strings.Contains(text, "crashed again with this request") {
+			t.Errorf("after %d crashes: %s", p.crashes.Load(), text)
+		}
+	})
+}
+
 func TestCrashGuard_ConfinesNoOtherInput(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newCrashingPool(t)
