@@ -43,7 +43,9 @@ func (t *Tracker) refusesOrFails(within time.Duration) bool {
 
 // whyUnreliable returns evidence.Suspicion.Unreliable.
 func (t *Tracker) whyUnreliable() string {
-	isShunned := t.clients.shunnedAt > 0 && t.now-t.clients.shunnedAt >= shunTime
+	// A server that the gates avoid gets few requests, and those may all be bad.
+	isAtFault := t.within(t.clients.refusedAt, shunTime) || t.work.Outdone.Count > 0
+	isShunned := isAtFault && t.clients.shunnedAt > 0 && t.now-t.clients.shunnedAt >= shunTime
 	switch count := t.work.Outdone.Count; {
 	case count >= suspiciousRun && !t.work.Outdone.Mutual:
 		return fmt.Sprintf("has failed %d requests that other servers then served", count)

@@ -150,4 +150,15 @@ func TestUnreliable(t *testing.T) {
 	wantUnreliable(w, "the gates avoid it")
 	w.answers()
 	wantUnreliable(w, "")
+
+	w = opaque(t)
+	w.seen.LastFailed = true
+	for range 2 {
+		w.seen.BadAnswers++
+		w.run(40*second, nil)
+	}
+	wantUnreliable(w, "")
+	w.seen.Outdone.Count = 1
+	w.run(second, nil)
+	wantUnreliable(w, "the gates avoid it")
 }
