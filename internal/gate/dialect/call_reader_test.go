@@ -295,3 +295,16 @@ func TestToolObstacle_Strict(t *testing.T) {
 		}
 	}
 }
+
+func TestCallReader_MakesNoInvalidJSONOfABareValue(t *testing.T) {
+	syntax := callTemplates["bare"].probe(t)
+	had := []prefill.Call{{ID: "call_1", Name: "f", Arguments: `{"n":1`}}
+	for value, isValid := range map[string]bool{"{db:<q>a<q>}": true, "{db:migrate:<q>a<q>}": false, "": false} {
+		for _, lenient := range []bool{false, true} {
+			calls, err := readRest(syntax, had, ",z:"+value+"}</call>", 3, lenient)
+			if (err == nil) != isValid {
+				t.Errorf("%q gives %v and %v", value, calls, err)
+			}
+		}
+	}
+}
