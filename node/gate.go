@@ -93,6 +93,7 @@ func (n *Node) openGate() error {
 		Inference:  groups.inference,
 		Kind:       groups.kind,
 		Model:      groups.model,
+		Label:      groups.label,
 		Weights:    groups.weights,
 	}
 	cfg.Traffic = &n.traffic

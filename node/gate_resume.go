@@ -3,7 +3,6 @@
 package node
 
 import (
-	"cmp"
 	"slices"
 
 	"github.com/hastate/hastate/internal/engine/adapter"
@@ -37,22 +36,33 @@ func (s groupsSeen) kind(group string) (kind string) {
 	return kind
 }
 
-// model implements routing.Live.Model. A server that is down or has failed reports no model, or one
-// without its digest.
-func (s groupsSeen) model(group, node string) string {
+// model implements routing.Live.Model.
+func (s groupsSeen) model(group, node string) string { return modelID(s.loaded(group, node)) }
+
+// label implements routing.Live.Label.
+func (s groupsSeen) label(group, node string) string { return modelLabel(s.loaded(group, node)) }
+
+// loaded returns the model of a node's server, or nil. One that is down or has failed reports no model, or
+// one without its digest.
+func (s groupsSeen) loaded(group, node string) *pb.ModelRef {
 	in, _ := s.n.machine.Instance(group, node)
 	switch in.GetState() {
 	case pb.InstanceState_INSTANCE_STATE_READY, pb.InstanceState_INSTANCE_STATE_WARM,
 		pb.InstanceState_INSTANCE_STATE_DRAINING:
-		return modelID(in.GetModel())
+		return in.GetModel()
 	default:
-		return modelID(nil)
+		return nil
 	}
 }
 
 func modelID(m *pb.ModelRef) string {
-	return cmp.Or(m.GetDigest(), m.GetName()+":"+m.GetVersion())
+	if digest := m.GetDigest(); digest != "" {
+		return digest
+	}
+	return modelLabel(m)
 }
+
+func modelLabel(m *pb.ModelRef) string { return m.GetName() + ":" + m.GetVersion() }
 
 // modelVersion implements serverside.Instance.Version. A server with several models in memory has none,
 // unless the configuration declares one, because a request may have used any of them.

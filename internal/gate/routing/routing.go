@@ -6,6 +6,7 @@ package routing
 
 import (
 	"encoding/hex"
+	"maps"
 	"net"
 	"slices"
 	"strings"
@@ -101,7 +102,9 @@ type Group struct {
 	Candidates []string
 	Members    []string
 	// Models has the model version of each node.
-	Models    map[string]string
+	Models map[string]string
+	// Labels has Live.Label of each node, where that is not its model version.
+	Labels    map[string]string `json:",omitempty"`
 	Inference bool
 	Kind      string        `json:",omitempty"`
 	Weights   weights.Group `json:",omitzero"`
@@ -131,6 +134,8 @@ type Live struct {
 	// Model identifies the model version of a node's instance. A response continues only on the
 	// same one. It must not block. If it is nil, all instances count as equal.
 	Model func(group, node string) string
+	// Label returns what Model would without the model's digest. It must not block, and may be nil.
+	Label func(group, node string) string
 	// Weights identifies the weights of a group's servers. It must not block, and may be nil.
 	Weights func(group string) weights.Group
 }
@@ -301,19 +306,23 @@ func (v *View) Table(groups []string, peers map[string]Peer, self, alias string)
 	for _, group := range groups {
 		p := v.Primary(group)
 		models := map[string]string{alias: v.Model(group, self)}
+		labels := map[string]string{alias: v.label(group, self)}
 		p.Node = rename(p.Node)
 		p.Holder = rename(p.Holder)
 		for node, peer := range peers {
 			peer.Certificate = hex.EncodeToString([]byte(peer.Certificate))
 			t.Peers[rename(node)] = peer
 			models[rename(node)] = v.Model(group, node)
+			labels[rename(node)] = v.label(group, node)
 		}
+		maps.DeleteFunc(labels, func(node, label string) bool { return label == "" || label == models[node] })
 		t.Groups[group] = Group{
 			Primary:    p,
 			Standbys:   renameAll(v.Standbys(group)),
 			Candidates: renameAll(v.Candidates(group)),
 			Members:    renameAll(v.Members(group)),
 			Models:     models,
+			Labels:     labels,
 			Inference:  v.Inference(group),
 			Kind:       v.KindName(group),
 			Weights:    v.Weights(group).Renamed(rename),
