@@ -45,12 +45,12 @@ func TestHealthFatalStream(t *testing.T) {
 		last = f.stream(call, chatStreams, "hold "+tag+" at text for now", 200, nil)
 		cancel()
 		t.Logf("try %d: %q, then %v", try+1, last.text, last.err)
+		f.awaitBoth(t, chat) // other requests are served as before, and the next try meets a live engine
 	}
 	if last.err == nil || !strings.Contains(last.err.Error(), "crashed again with this request") {
 		t.Errorf("the last try does not name the cause: %v", last.err)
 	}
 
-	f.awaitBoth(t, chat) // other requests are served as before
 	stop()
 	if got := <-crashes; got != 2+tries {
 		t.Errorf("it caused %d crashes, want two and one for each try", got)
