@@ -164,7 +164,7 @@ func (c *callReader) readBareValue() (bool, error) {
 		known += `"` // the client has the quote that opens a key
 	}
 	added, fits := strings.CutPrefix(value, known)
-	if !fits || !gjson.Valid(value) { // the notation is ambiguous, as for a key with a colon
+	if !fits || !jsonscan.Valid(value) { // the notation is ambiguous, as for a key with a colon
 		return false, ErrUnusableCall
 	}
 	c.value.closing = added
