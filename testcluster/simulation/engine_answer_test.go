@@ -52,6 +52,7 @@ func (e *engine) generate(w http.ResponseWriter, r *http.Request, request *engin
 		q.job = e.run.jobs[id]
 		q.prefix = prefixOf(id, q.job)
 		res.first = strings.Count(rest, " w")
+		e.run.change(func() { q.isReplay = e.replaying.Load() && !e.run.results[id].pending })
 		e.run.arrived(e, id)
 	}
 	res.end = q.tokens

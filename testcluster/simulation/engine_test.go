@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
@@ -30,6 +31,9 @@ const (
 // and one adapter at a time. Requests that wait for the adapter slot do not block those behind
 // them. Its data-parallel engines are called ranks, and divide the slots among them.
 type engine struct {
+	// replaying is set while its node sends a client's request again.
+	replaying atomic.Bool
+
 	run     *run
 	name    string
 	address net.Addr
@@ -96,6 +100,8 @@ type sequence struct {
 	job
 	id   int
 	rank int
+	// isReplay is set if its node has sent it, to confirm a fault.
+	isReplay bool
 	// slot is the index of its slot in a chat server.
 	slot int
 	// promptTokens is the length of its prompt, which begins with prefix.

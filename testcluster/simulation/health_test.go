@@ -181,12 +181,33 @@ func (n *node) followRole(server adapter.Instance) {
 func (n *node) work() evidence.Work {
 	work := get(n.cluster, &n.gate).Work(group)
 	work.CPU = n.engines[n.server].cpu()
+	work.Served = n.engines[n.server].announcing(work.Served)
+	work.Outdone.Request = n.engines[n.server].announcing(work.Outdone.Request)
 	work.Replaceable = evidence.ConditionFunc(func() bool {
 		records := slices.DeleteFunc(n.records(), func(record *pb.Instance) bool { return record.GetGroup() != group })
 		inContact := func(other string) bool { return n.answers(n.name) && n.answers(other) }
 		return condition.OtherServes(records, n.name, inContact)
 	})
 	return work
+}
+
+// announced is a request whose engine knows when its node replays it.
+type announced struct {
+	evidence.Request
+	engine *engine
+}
+
+func (e *engine) announcing(request evidence.Request) evidence.Request {
+	if request == nil {
+		return nil
+	}
+	return announced{request, e}
+}
+
+func (a announced) Replay(ctx context.Context) string {
+	a.engine.replaying.Store(true)
+	defer a.engine.replaying.Store(false)
+	return a.Request.Replay(ctx)
 }
 
 // instanceStatus implements serverside.Instance.Status.

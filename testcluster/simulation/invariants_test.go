@@ -112,7 +112,7 @@ func (r *run) checkWork() {
 	for _, e := range r.engines {
 		e.change(func() {
 			for _, q := range e.running {
-				if q.id != noJob && e.isHealthy() && !r.networkFails(q.id) {
+				if q.id != noJob && !q.isReplay && e.isHealthy() && !r.networkFails(q.id) {
 					copies[q.id]++
 				}
 			}
