@@ -129,7 +129,7 @@ func (t *Tracker) requestsShowStall() bool {
 	return t.withoutProgress(stopped) >= t.ejectLimit() || waited >= t.waitLimit()
 }
 
-// briefStall returns for how long the server has stood still, if that is far longer than usual, and
+// briefStall returns for how long the server has stalled, if that is far longer than usual, and
 // otherwise 0. Its requests then get hedged before it is ejected. That is right whether it hangs or
 // compiles, and too cheap to bother an operator with.
 func (t *Tracker) briefStall() time.Duration {
