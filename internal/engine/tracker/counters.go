@@ -34,6 +34,9 @@ type counters struct {
 	turnedSteps uint64
 	// advances counts the readings that showed a step, or a part of a prompt read.
 	advances uint64
+	// lag is for how long they stood after the process's first success. Late counters pause for that
+	// long whenever work begins.
+	lag time.Duration
 
 	// readError is why the counters cannot be read, or nil.
 	readError error
@@ -111,6 +114,7 @@ func (t *Tracker) noteChanges(previous, reading preset.Progress) {
 	if stepped || readsPrompt {
 		t.counters.advances++
 	}
+	t.measureLag()
 
 	// Without a turnover counter, any step may have replaced one request with another. A canary in a
 	// stall changes the counts too, but is no prompt.
@@ -127,6 +131,18 @@ func (t *Tracker) noteChanges(previous, reading preset.Progress) {
 	case restarted, readsPrompt, stepped && t.stepsReachClients():
 		t.noteProgress()
 		t.warm = t.warm || (stepped && t.shownClients() > 0)
+	}
+}
+
+// measureLag updates counters.lag. Counters that stand for as long as a stall are not late: they leave
+// out such requests.
+func (t *Tracker) measureLag() {
+	if t.counters.advances > 0 || t.firstSuccessAt == 0 {
+		return
+	}
+	t.counters.lag = t.now - t.firstSuccessAt
+	if t.counters.lag >= ejectAfter {
+		t.counters.lag = 0
 	}
 }
 

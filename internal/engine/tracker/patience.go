@@ -37,7 +37,7 @@ func (t *Tracker) recentPause() time.Duration {
 // for them.
 func (t *Tracker) pauseLimit() (_ time.Duration, isKnown bool) {
 	if t.countsSteps() {
-		return max(hedgeAfter, 2*t.recentPause()), t.warm
+		return max(hedgeAfter+2*t.counters.lag, 2*t.recentPause()), t.warm
 	}
 	limit := max(ejectAfter, waitFactor*t.work.LongestAnswered)
 	isQuick := t.Served() && limit < minWaitLimit

@@ -233,6 +233,31 @@ func TestStall_AnyRequestIsHedgedAsSoon(t *testing.T) {
 	}
 }
 
+func TestStall_LateCountersAreNoStall(t *testing.T) {
+	for name, test := range map[string]struct{ firstStepAfter, hedgedAfter time.Duration }{
+		"prompt":                    {0, hedgeAfter},
+		"late":                      {3 * second, 5 * second},
+		"without the first request": {time.Minute, hedgeAfter},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld(t, Config{Limits: Defaults})
+			w.run(2*interval, nil) // its first canary passes
+			w.run(test.firstStepAfter, nil)
+			w.reading.Steps++
+			w.run(time.Hour, nil)
+
+			w.result = errHangs
+			var waited time.Duration
+			for ; w.Decision().Suspicion.Stuck == 0; waited += interval {
+				w.run(interval, w.waits)
+			}
+			if waited != test.hedgedAfter {
+				t.Errorf("a request is hedged after %v, want %v", waited, test.hedgedAfter)
+			}
+		})
+	}
+}
+
 func TestStall_TheUsersCanaryStandsInForCounters(t *testing.T) {
 	for name, c := range map[string]struct {
 		canary  error

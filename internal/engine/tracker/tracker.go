@@ -3,6 +3,7 @@
 package tracker
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/hastate/hastate/internal/engine/evidence"
@@ -70,6 +71,8 @@ type process struct {
 	stateReason string
 	// warm is set once the process is known to have served a request.
 	warm bool
+	// firstSuccessAt is the first succeededAt of a request, or 0.
+	firstSuccessAt time.Duration
 	// progressAt is when the engine last made progress.
 	progressAt time.Duration
 	// succeededAt is when a client last got output, or a canary passed.
@@ -153,6 +156,7 @@ func (t *Tracker) noteSuccess() {
 	t.noteProgress()
 	t.warm = true
 	t.succeededAt = t.now
+	t.firstSuccessAt = cmp.Or(t.firstSuccessAt, t.now)
 	if t.work.BadAnswers < suspiciousRun { // otherwise it may be a request from before the errors
 		t.fault.endErrors()
 	}
