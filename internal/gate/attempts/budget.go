@@ -76,6 +76,9 @@ func (a Allowance) MayRun() bool { return a.losses < maxLosses }
 // NeedsCrash reports whether one more failure ends the request, unless its server is down.
 func (a Allowance) NeedsCrash() bool { return a.Failures+1 >= maxFailures }
 
+// MayBeConfined reports whether the request has been lost as often as one that is confined.
+func (a Allowance) MayBeConfined() bool { return a.Failures >= confineAfter }
+
 // LastTry reports whether one more failure of any kind ends the request.
 func (a Allowance) LastTry() bool {
 	a.losses++

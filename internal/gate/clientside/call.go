@@ -103,7 +103,7 @@ type call struct {
 	hedge *hedge
 	// nextRace is the earliest time for another hedge.
 	nextRace time.Time
-	// escaped is set once the stream has left a server that had not begun to continue it.
+	// escaped is set once the request has left a server without a race.
 	escaped bool
 }
 

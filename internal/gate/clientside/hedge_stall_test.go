@@ -39,7 +39,9 @@ type scriptedPool struct {
 	// script has an entry for each attempt. The last one repeats.
 	script   []scriptedAttempt
 	attempts atomic.Int64
-	nodes    []*gatetest.Node
+	// lastToRespond is the number of the attempt that has sent the latest word.
+	lastToRespond atomic.Int64
+	nodes         []*gatetest.Node
 }
 
 // start returns a gate in front of the pool.
@@ -77,7 +79,8 @@ func (p *scriptedPool) server(status *atomic.Pointer[serverside.InstanceStatus])
 		if r.URL.Path != gatetest.TextPath {
 			return
 		}
-		attempt := p.script[min(int(p.attempts.Add(1)), len(p.script))-1]
+		number := p.attempts.Add(1)
+		attempt := p.script[min(int(number), len(p.script))-1]
 		send := func(data string) {
 			_, _ = io.WriteString(w, "data: "+data+"\n\n")
 			_ = http.NewResponseController(w).Flush()
@@ -94,6 +97,7 @@ func (p *scriptedPool) server(status *atomic.Pointer[serverside.InstanceStatus])
 		}
 
 		status.Store(&serverside.InstanceStatus{Steps: 8})
+		p.lastToRespond.Store(number)
 		send(`{"id":"c","choices":[{"index":0,"text":" word","finish_reason":null}]}`)
 		_ = retry.Sleep(r.Context(), time.Second)
 		switch {
@@ -155,6 +159,37 @@ func TestStall_AStreamLeavesASecondServer(t *testing.T) {
 				}
 				if attempts := int(pool.attempts.Load()); attempts != len(script) {
 					t.Errorf("%d attempts, want %d", attempts, len(script))
+				}
+			})
+		})
+	}
+}
+
+func TestStall_ARequestThatWasLostTwiceHasOneCopy(t *testing.T) {
+	var (
+		crashes = scriptedAttempt{crashes: true}
+		hangs   = scriptedAttempt{hangs: true}
+		stalls  = scriptedAttempt{reads: 10 * time.Second, status: &stalledStatus}
+		reads   = scriptedAttempt{reads: 15 * time.Second}
+		works   = scriptedAttempt{}
+	)
+	for name, test := range map[string]struct {
+		script []scriptedAttempt
+		winner int64
+	}{
+		"after one loss it is hedged":       {[]scriptedAttempt{crashes, stalls, reads}, 2},
+		"after two it moves, and only once": {[]scriptedAttempt{crashes, crashes, stalls, stalls}, 4},
+		"with output it is hedged again":    {[]scriptedAttempt{crashes, crashes, stalls, hangs, works}, 5},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				pool := &scriptedPool{script: test.script}
+				streamWords(t, pool.start(t))
+				if got := pool.lastToRespond.Load(); got != test.winner {
+					t.Errorf("attempt %d has finished the stream, want %d", got, test.winner)
+				}
+				if attempts := int(pool.attempts.Load()); attempts != len(test.script) {
+					t.Errorf("%d attempts, want %d", attempts, len(test.script))
 				}
 			})
 		})

@@ -145,8 +145,14 @@ func (g *Gate) newHedge(first *exchange.Attempt, now time.Time, cause error, may
 
 	// A stream that has all of its output needs no server: the gate writes the closing events.
 	if stream != nil && stream.splicer.Finished() {
-		stream.active = false
-		first.Cancel(movedError{cause})
+		leave(first, stream, cause)
+		return nil
+	}
+	if parent.needsSingleCopy(first, cause) {
+		if !parent.escaped {
+			parent.escaped = true
+			leave(first, stream, cause)
+		}
 		return nil
 	}
 
@@ -164,6 +170,21 @@ func (g *Gate) newHedge(first *exchange.Attempt, now time.Time, cause error, may
 	parent.hedge = hedge
 	parent.nextRace = now.Add(raceRetry)
 	return hedge
+}
+
+// needsSingleCopy reports whether an attempt may still crash its server, and a hedge another one. A
+// silent host is likely to be lost anyway.
+func (c *call) needsSingleCopy(first *exchange.Attempt, cause error) bool {
+	return c.allowance().MayBeConfined() && first.Outputs() == 0 && errors.Is(cause, exchange.ErrStalled)
+}
+
+// leave cancels an attempt, so that its request continues elsewhere. stream may be nil. The caller holds
+// the locks of lockWithStream.
+func leave(attempt *exchange.Attempt, stream *resumable, cause error) {
+	if stream != nil {
+		stream.active = false // this server's output must not reach the client anymore
+	}
+	attempt.Cancel(movedError{cause})
 }
 
 // fork returns the call for a hedge that races the current one. It shares the request
@@ -305,10 +326,7 @@ func (h *hedge) finishRace() {
 		parent.dropHedge(h.first)
 		return
 	}
-	if stream != nil {
-		stream.active = false // the first server's output must not reach the client anymore
-	}
-	h.first.Cancel(movedError{h.cause})
+	leave(h.first, stream, h.cause)
 }
 
 // dropHedge cancels the hedge that races first. It does nothing if first has ended,
