@@ -126,8 +126,9 @@ func (g *Gate) buildRequest(
 	g.setGateHeaders(req.Header, call, dest)
 
 	// A body that may be too long to keep is not sent until the other gate takes the request.
+	// That gate then does not wait for the body's end either.
 	unknownLength := out.ContentLength < 0 && !call.GRPC
-	if out.ContentLength > g.cfg.Limits.KeptBody || unknownLength {
+	if out.ContentLength > g.cfg.Limits.KeptBody || unknownLength || call.MayAwaitResponse() {
 		req.Header.Set("Expect", "100-continue")
 	}
 	return req, nil

@@ -25,7 +25,6 @@ func (g *Gate) Forward(request *exchange.Exchange, out *http.Request) (*http.Res
 // request and the continuation of a stream.
 func (g *Gate) reachServer(call *call, out *http.Request) (*http.Response, error) {
 	ctx := out.Context()
-	call.ReadSmallBody(out)
 	everStarted := false
 	for {
 		// Choose a target, and make an attempt if there is one.
@@ -89,7 +88,7 @@ func (g *Gate) reachServer(call *call, out *http.Request) (*http.Response, error
 		// Wait for the next attempt. Read the body first, so that net/http notices if the client
 		// leaves. A client that expects 100 Continue sends its body only when a server wants it.
 		call.Result.Retries++
-		if !call.Upload.Expects && !call.resuming() {
+		if !call.Upload.Expects && !call.resuming() && !call.MayAwaitResponse() {
 			call.Body.ReadAhead(out.ContentLength)
 		}
 		if err := g.hold(ctx, call, dest, failure); err != nil {

@@ -21,6 +21,12 @@ var copyBuffers buffer.CopyPool
 // stops before the end of the body, a later loss cannot be retried, and it records why in
 // Result.Unprotected.
 func (g *Gate) readAhead(call *call, res *http.Response) error {
+	// The client of a two-way stream may need the headers before it sends anything to respond to.
+	if call.MayAwaitResponse() {
+		call.Result.Unprotected = unreadable
+		return nil
+	}
+
 	// A JSON document is useless in part, so all of it is read, as is a turn's response of known
 	// length. Any other body may be a stream, and only its first part is read.
 	limit := int64(1) // one read

@@ -74,7 +74,7 @@ func (e *Exchange) attachBody(req *http.Request) error {
 
 	// Pass a small body as a bytes.Reader, which net/http sends in one packet with the headers.
 	small := req.ContentLength > 0 && req.ContentLength <= buffer.SmallBody
-	if small && !e.GRPC {
+	if small && !e.GRPC && !e.MayAwaitResponse() {
 		if content, ok := e.Body.Gather(req.ContentLength); ok {
 			req.Body = io.NopCloser(bytes.NewReader(content))
 		}

@@ -42,6 +42,9 @@ type Facts struct {
 	Job *jobs.Request
 	// Length is the length of the body, or -1 if that is unknown.
 	Length int64
+	// MayBeTwoWay is set if the client may wait for the response before it ends its body, so that
+	// nothing may wait for that end.
+	MayBeTwoWay bool
 	// MaxBody is the client's limit for the length of the body, or 0.
 	MaxBody int64
 }

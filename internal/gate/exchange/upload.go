@@ -4,12 +4,10 @@ package exchange
 
 import (
 	"io"
-	"net/http"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/hastate/hastate/internal/gate/buffer"
 	"github.com/hastate/hastate/internal/gate/downstream"
 )
 
@@ -66,6 +64,10 @@ func (e *Exchange) Unread() bool {
 	return e.Upload.HasBody && (e.Body == nil || !e.Body.Ended.Load())
 }
 
+// MayAwaitResponse reports whether the client may send the rest of its body only after the response
+// has begun.
+func (e *Exchange) MayAwaitResponse() bool { return e.MayBeTwoWay && !e.Body.Complete() }
+
 // ClientLeft reports whether a client has disconnected whose request body has not been read to its
 // end. net/http would notice that only after the body. The client's FIN is behind its upload in the
 // socket, so ClientLeft reads and keeps what has arrived. It reports false if there is no room for
@@ -81,12 +83,4 @@ func (e *Exchange) ClientLeft() bool {
 		}
 	}
 	return false
-}
-
-// ReadSmallBody reads a small body before the first attempt, so that no switchover waits for a slow
-// client.
-func (e *Exchange) ReadSmallBody(out *http.Request) {
-	if !e.Upload.Expects && out.ContentLength <= buffer.SmallBody {
-		e.Body.ReadAhead(out.ContentLength)
-	}
 }

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	"github.com/hastate/hastate/internal/gate/buffer"
 	"github.com/hastate/hastate/internal/gate/exchange"
@@ -23,6 +24,10 @@ type content struct {
 	call *request
 	// r is the request as it arrived.
 	r *http.Request
+	// upload is nil until openUpload.
+	upload *upload
+	// waitEnds is when the gate stops waiting for the end of the body, or zero. See awaitMore.
+	waitEnds time.Time
 	// fields has what was read of the body so far. It is nil until openBody.
 	fields *reqinfo.Fields
 	// unreadable is why the gate cannot tell what the body means, or nil. Such a request is refused
@@ -42,8 +47,8 @@ type content struct {
 }
 
 // readBody buffers and decompresses the request's body, and sets c.fields and c.unreadable. Several
-// steps may call it. If the body is too large for the buffer, it reads on only while needsMore
-// returns true; a nil needsMore wants no part of such a body.
+// steps may call it. If the body is too large for the buffer, or seems to be a two-way stream, it
+// reads on only while needsMore returns true; a nil needsMore wants no more of such a body.
 func (c *content) readBody(needsMore func() bool) *protocol.Failure {
 	call := c.call
 	compressed := c.compressed()
@@ -53,7 +58,7 @@ func (c *content) readBody(needsMore func() bool) *protocol.Failure {
 	if compressed {
 		needsMore = nil // a part of a compressed body shows nothing
 	}
-	call.fillBody(needsMore)
+	c.fillBody(needsMore)
 	if call.Body.BytesRead > 0 {
 		call.Upload.Expects = false // net/http has sent 100 Continue at the first read
 	}
@@ -95,7 +100,7 @@ func (c *content) openBody() {
 		return
 	}
 	c.resetFields()
-	source := io.Reader(newUpload(c.r, call))
+	source := io.Reader(c.openUpload())
 	plain := !c.compressed() && !call.GRPC // a compressed body is scanned when it is decompressed
 	if plain {
 		source = c.scanned(source)
@@ -114,8 +119,10 @@ func (c *content) resetFields() {
 }
 
 // fillBody reads the body into memory until it ends or the buffer's limits are reached. For a body
-// that is known not to fit, the buffer grows only while needsMore returns true. That may be nil.
-func (call *request) fillBody(needsMore func() bool) {
+// that is known not to fit or has outlasted awaitMore, it reads only while needsMore returns true.
+// That may be nil.
+func (c *content) fillBody(needsMore func() bool) {
+	call := c.call
 	body := call.Body
 
 	// Parse treats a body for the response store in that way too, and leaves the rest to reserveForStore.
@@ -125,7 +132,8 @@ func (call *request) fillBody(needsMore func() bool) {
 	for !body.Spooled() {
 		bufferFull := len(body.Kept) == cap(body.Kept)
 		tooLarge := bufferFull && call.Length >= 0 && (!body.Fits(call.Length) || awaitsReservation)
-		if tooLarge && (needsMore == nil || !needsMore()) {
+		needed := needsMore != nil && needsMore()
+		if !needed && (tooLarge || !c.awaitMore()) {
 			return
 		}
 		if !body.ReadMore() {

@@ -101,6 +101,7 @@ func (c *content) prepare(found *names) *protocol.Failure {
 	if failure := c.inspect(); failure != nil {
 		return failure
 	}
+	call.MayBeTwoWay = c.mayBeTwoWay()
 	call.Job = c.jobOf(call)
 	if call.Role == exchange.App {
 		if failure := c.checkTarget(call, c.r.Header); failure != nil {

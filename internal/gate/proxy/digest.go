@@ -30,7 +30,7 @@ func (c *content) setDigest() {
 
 	usesModel := call.Info.NeedsEngine || call.Info.ModelSpecific
 	hasWholeBody := call.Info.Kept && call.Body != nil
-	if call.Digest == "" && !call.Trusted() && usesModel && hasWholeBody {
+	if call.Digest == "" && !call.Trusted() && usesModel && (hasWholeBody || c.waitIsOver()) {
 		call.Digest = c.digest()
 	}
 }
@@ -43,7 +43,12 @@ func (c *content) digest() string {
 	if c.shared.Cluster.Kind(call.Group).Generic {
 		addHeaders(digest, c.r.Header)
 	}
-	body, _ := call.Body.Whole(call.Length)
+
+	// Without its body, a slow upload is recognized only in its own retries.
+	body, whole := call.Body.Whole(call.Length)
+	if !whole {
+		body = []byte(call.ID)
+	}
 	_, _ = digest.Write(body)
 	return strconv.FormatUint(digest.Sum64(), 16)
 }

@@ -56,6 +56,7 @@
 //   - route.go, base_url.go, group_paths.go, model_route.go, key_models.go: the rules of those steps
 //   - api_keys.go, admission.go: authentication and limits
 //   - upload.go, body.go, spool.go, inspect.go: reading and buffering a request's body
+//   - two_way.go, lookahead.go: how long the gate waits for a body's end
 //   - model_alias.go, model_list.go, model_lookup.go: aliases and lists of models
 //   - rewrite.go: what changes in a request and in its response
 //   - reply.go, early_stream.go, error_response.go: writing to the client

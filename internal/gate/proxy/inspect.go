@@ -19,18 +19,18 @@ func (c *content) inspect() *protocol.Failure {
 		return nil
 	}
 
-	// Read the body if an earlier step has begun to, the response store needs it, or the route
-	// can use it.
+	// The gate does not know what the fields of a model's own API mean, so it refuses none.
 	readingBegun := call.Body != nil
 	storeNeedsBody := call.target.stored && call.head.method == http.MethodPost
+	if call.Info.DeclaredStateless && !call.head.info.Repeatable && !readingBegun && !storeNeedsBody {
+		c.tolerant = true
+	}
+
+	// Read the body if an earlier step has begun to, the response store needs it, or the route
+	// can use it.
 	if !readingBegun && !storeNeedsBody && !c.wantsBody() {
 		c.acceptUpload()
 		return nil
-	}
-
-	// The gate does not know what the fields of a model's own API mean, so it refuses none.
-	if call.Info.DeclaredStateless && !call.head.info.Repeatable && !readingBegun && !storeNeedsBody {
-		c.tolerant = true
 	}
 
 	if storeNeedsBody {

@@ -212,10 +212,9 @@ func (c *content) hintInBody(h *head) (hint string, late, _ *protocol.Failure) {
 	// inspect reads it anyway, the next gate gets it with a length, and must find the same route.
 	// curl and fetch send JSON under the last two types by default.
 	kind, _, _ := mime.ParseMediaType(h.contentType)
-	document := kind == "application/json" || strings.HasSuffix(kind, "+json") || kind == "multipart/form-data"
 	getsLength := call.Length > 0 || call.mayMove()
 	mayBeDocument := getsLength && (kind == "" || kind == encodedForm || kind == "text/plain")
-	if !document && !mayBeDocument {
+	if !isDocumentType(h.contentType) && !mayBeDocument {
 		return "", nil, nil
 	}
 

@@ -100,7 +100,7 @@ func (w *reply) WriteHeader(code int) {
 		header.Set("Connection", "close")
 	}
 	w.ResponseWriter.WriteHeader(code)
-	if w.closing && call.Upload.Expects {
+	if w.closing && w.request.Header.Get("Expect") != "" {
 		downstream.ForgetExpect(w.ResponseWriter)
 	}
 }
@@ -140,7 +140,10 @@ func (g *Gate) shedsConnection(call *request) bool {
 func (w *reply) finishHTTP1(call *request, broken bool) {
 	_ = w.control.SetWriteDeadline(time.Now().Add(w.stall.limit)) // for the end of the response
 	if w.closing && call.Unread() {
-		call.Body.Interrupt(w.control) // an attempt may still be reading the body
+		call.Body.Interrupt(w.control) // an attempt or a peek may still be reading the body
+		if upload := call.content.upload; upload != nil {
+			upload.ahead.settle()
+		}
 	}
 
 	conn := call.Upload.Conn

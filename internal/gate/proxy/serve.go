@@ -111,7 +111,7 @@ func (g *Gate) proxyRequest(call *request, r *http.Request) {
 	// Prepare the upload. If a step has begun to read it, it has its timeout already.
 	if r.ContentLength != 0 && r.Body != nil {
 		if call.Body == nil {
-			r.Body = newUpload(r, call)
+			r.Body = call.content.openUpload()
 		}
 		if r.ProtoMajor == 1 && call.Upload.Expects {
 			call.Upload.Continue = func() { call.reply.ResponseWriter.WriteHeader(http.StatusContinue) }
@@ -173,6 +173,7 @@ func (g *Gate) RoundTrip(out *http.Request) (*http.Response, error) {
 			call.Body.Floor = buffer.SmallBody
 		}
 	}
+	call.content.readSmallBody()
 
 	// Another gate has chosen the local server. For a client, this gate chooses.
 	forward := g.client.Forward

@@ -49,7 +49,7 @@ func (c *content) isUnary() bool {
 	source := &lookahead{buffered: bufio.NewReader(body.Source)}
 	body.Source = source
 
-	header, arrived := source.peek(grpcHeaderBytes)
+	header, arrived := source.peek(grpcHeaderBytes, unaryTimeout)
 	if !arrived || len(header) < grpcHeaderBytes {
 		return arrived
 	}
@@ -62,42 +62,6 @@ func (c *content) isUnary() bool {
 	if body.BytesRead > end {
 		return false
 	}
-	next, arrived := source.peek(1)
+	next, arrived := source.peek(1, unaryTimeout)
 	return arrived && len(next) == 0
-}
-
-// lookahead is a request body whose next bytes can be awaited with a timeout.
-type lookahead struct {
-	buffered *bufio.Reader
-	// peeked is closed when the latest peek is done with buffered. It is nil before the first.
-	peeked chan struct{}
-}
-
-// peek returns the next n bytes, or fewer at the end of the body. If they have not arrived within
-// unaryTimeout, it must not be called again.
-func (l *lookahead) peek(n int) (_ []byte, arrived bool) {
-	var next []byte
-	peeked := make(chan struct{})
-	l.peeked = peeked
-	go func() { // it ends with the request at the latest
-		defer close(peeked)
-		next, _ = l.buffered.Peek(n) // HTTP/2 repeats an error at the next read
-	}()
-
-	timeout := time.NewTimer(unaryTimeout)
-	defer timeout.Stop()
-	select {
-	case <-peeked:
-		return next, true
-	case <-timeout.C:
-		return nil, false
-	}
-}
-
-// Read implements io.Reader.
-func (l *lookahead) Read(p []byte) (int, error) {
-	if l.peeked != nil {
-		<-l.peeked
-	}
-	return l.buffered.Read(p)
 }

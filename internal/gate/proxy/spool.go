@@ -50,17 +50,21 @@ func (c *content) keepUpload() *protocol.Failure {
 	// is read to its end first.
 	body := call.Body
 	needsMore := func() bool {
-		return body.Spooled() && (body.BytesRead < sniffBytes || c.fields.IsObject())
+		return body.Spooled() && (body.BytesRead < sniffBytes || c.fields.IsObject()) && c.awaitMore()
 	}
-	if failure := c.spoolWhile(needsMore); failure != nil {
-		return failure
+	isOnlySlow := c.waitIsOver() && call.Length > 0 && body.Fits(call.Length)
+	if !isOnlySlow {
+		if failure := c.spoolWhile(needsMore); failure != nil {
+			return failure
+		}
 	}
 
-	if err := body.SpoolError(); err != nil && !body.Ended.Load() {
+	// A slow body may yet fit in memory.
+	if err := body.SpoolError(); err != nil && !body.Ended.Load() && !c.waitIsOver() {
 		c.metrics.unspooled.Add(1, call.Label(), spoolReason(err))
 		return nil
 	}
-	if body.Spooled() && c.unreadable == nil {
+	if (body.Spooled() || c.waitIsOver()) && c.unreadable == nil {
 		call.Info.SetUpload(c.fields)
 	}
 	return nil

@@ -3,8 +3,10 @@
 package proxy
 
 import (
+	"bufio"
 	"errors"
 	"io"
+	"maps"
 	"net/http"
 	"net/http/httptrace"
 	"net/textproto"
@@ -36,17 +38,27 @@ func (t *stallTimer) begin() {
 // end stops the timer.
 func (t *stallTimer) end() { t.timer.Stop() }
 
+// maxPeek is how much of a body one peek may read.
+const maxPeek = 64 << 10
+
 // upload is the body as the client sends it. It times out if the client stalls, but may pause once
 // the response has begun, as in a two-way stream.
 type upload struct {
 	io.ReadCloser
 	call *request
-	// trailer is the request's. net/http fills it at the end of the body.
+	// ahead is nil until arrivesWithin. All reads then pass through it.
+	ahead *lookahead
+	// arriving is the map that net/http fills with the trailers. That may happen in a peek, while the
+	// gate copies the request, so the request has a map of its own.
+	arriving http.Header
+	// trailer is that map. It gets the values when Read reaches the end of the body.
 	trailer http.Header
 	stall   stallTimer
 }
 
-func newUpload(r *http.Request, call *request) *upload {
+// openUpload sets up the reading of the client's body. It is called at most once.
+func (c *content) openUpload() *upload {
+	call := c.call
 	timeOut := func() {
 		if call.Answered.Load() {
 			return
@@ -54,12 +66,30 @@ func newUpload(r *http.Request, call *request) *upload {
 		call.Slow.Store(true)
 		_ = call.reply.control.SetReadDeadline(sockets.Past) // it fails only if the connection is gone
 	}
-	return &upload{
-		ReadCloser: r.Body,
+	c.upload = &upload{
+		ReadCloser: c.r.Body,
 		call:       call,
-		trailer:    r.Trailer,
+		arriving:   c.r.Trailer,
+		trailer:    c.r.Trailer.Clone(),
 		stall:      stallTimer{limit: call.reply.stall.limit, expire: timeOut},
 	}
+	c.r.Trailer = c.upload.trailer
+	return c.upload
+}
+
+// arrivesWithin reports whether the next part of the body, or its end, arrives in time. No attempt
+// may have started.
+func (u *upload) arrivesWithin(limit time.Duration) bool {
+	if u.ahead == nil {
+		size := int64(maxPeek)
+		if u.call.Length > 0 {
+			size = min(size, u.call.Length)
+		}
+		u.ahead = &lookahead{buffered: bufio.NewReaderSize(u.ReadCloser, int(size))}
+	}
+	u.call.Upload.Expects = false // net/http sends 100 Continue at the first read
+	_, arrived := u.ahead.peek(1, limit)
+	return arrived
 }
 
 // Read implements io.Reader.
@@ -69,7 +99,8 @@ func (u *upload) Read(p []byte) (int, error) {
 
 	n, err := u.readWithTimeout(p)
 	if errors.Is(err, io.EOF) {
-		dropReserved(u.trailer) // net/http has just filled it
+		maps.Copy(u.trailer, u.arriving)
+		dropReserved(u.trailer)
 	}
 	return n, err
 }
@@ -90,11 +121,15 @@ func continueFirst(out *http.Request, call *request) *http.Request {
 // readWithTimeout fails if the client stalls. gRPC, and a request whose response has begun, may be
 // two-way streams and have no timeout.
 func (u *upload) readWithTimeout(p []byte) (int, error) {
+	source := io.Reader(u.ReadCloser)
+	if u.ahead != nil {
+		source = u.ahead
+	}
 	if u.call.GRPC || u.call.Answered.Load() {
-		return u.ReadCloser.Read(p)
+		return source.Read(p)
 	}
 	u.stall.begin()
-	n, err := u.ReadCloser.Read(p)
+	n, err := source.Read(p)
 	u.stall.end()
 	if u.call.Slow.Load() {
 		return n, os.ErrDeadlineExceeded

@@ -56,6 +56,9 @@ func (f *Fields) findSequence(p []byte) {
 // IsObject reports whether the body starts as a JSON object.
 func (f *Fields) IsObject() bool { return f.scanner.Object }
 
+// InObject reports whether the body so far ends within its first JSON object.
+func (f *Fields) InObject() bool { return f.scanner.Object && !f.scanner.Done() }
+
 // ModelMayFollow reports whether the rest of the body could name a model. A raw body, such as an
 // image, names none.
 func (f *Fields) ModelMayFollow() bool {

@@ -34,10 +34,9 @@ func (g *Gate) Forward(request *exchange.Exchange, out *http.Request) (*http.Res
 	// refusal during the upload can look like a lost connection. A body that is too large for
 	// memory is not asked for until the server has admitted it.
 	mayFit := !request.Upload.Expects && request.Length <= g.cfg.Limits.KeptBody
-	if request.From.Placement != nil && mayFit {
+	if request.From.Placement != nil && mayFit && !request.MayAwaitResponse() {
 		request.Body.ReadAll()
 	}
-	request.ReadSmallBody(out)
 
 	res, failure := g.runAttempt(c, out)
 	switch {
