@@ -117,7 +117,7 @@ func (f *gateFound) headlines(w io.Writer) {
 	if ratio := f.ratio(place{workEvents, eventClients}, front.Gate, perSecond); ratio > 0 && f.TLS {
 		fmt.Fprintf(w, "events per second with TLS: the gate has %.2fx of HAProxy (goal: at least %.1fx)\n", ratio, eventsGoal)
 	}
-	for _, name := range []string{front.Init, front.AppGate} {
+	for _, name := range []string{front.Init, front.AppGate, front.BaselineAppGate} {
 		peer, tokens, chat, cpu := front.LikeForLike[name], place{workTokens, tokenClients}, place{workChat, 1}, func(r report.Run) float64 { return r.CPUMicros }
 		if own, other := f.median(tokens, name, cpu), f.median(tokens, peer, cpu); own > 0 && other > 0 {
 			fmt.Fprintf(w, "CPU time per token: %s has %.2fx of %s\n", name, own/other, peer)

@@ -20,13 +20,16 @@ import (
 // The gates of a cluster with the settings of hactl init: beside the engine, on the witness, and beside the client.
 const Init, Witness, AppGate = "init", "witness", "app-gate"
 
+// BaselineAppGate is AppGate with the programs in Rig.Baseline.
+const BaselineAppGate = "baseline-app-gate"
+
 // HAProxyTLS has the TLS of Init. TwoHAProxies have that of AppGate: only between them.
 const HAProxyTLS, TwoHAProxies = "haproxy-tls", "two-haproxies"
 
 // LikeForLike names the HAProxy setup with the same TLS and number of hops as a gate.
-var LikeForLike = map[string]string{Init: HAProxyTLS, AppGate: TwoHAProxies}
+var LikeForLike = map[string]string{Init: HAProxyTLS, AppGate: TwoHAProxies, BaselineAppGate: TwoHAProxies}
 
-var chatFronts = []string{Init, Witness, AppGate, HAProxyTLS, TwoHAProxies, routers.VLLM, routers.LiteLLM}
+var chatFronts = []string{Init, Witness, AppGate, BaselineAppGate, HAProxyTLS, TwoHAProxies, routers.VLLM, routers.LiteLLM}
 
 // ChatOnly reports whether a front passes only inference requests.
 func ChatOnly(name string) bool { return slices.Contains(chatFronts, name) }
@@ -42,6 +45,8 @@ func (r *Rig) Missing(name string) string {
 		return "it needs an engine without TLS"
 	case name == HAProxyTLS || name == TwoHAProxies:
 		return Missing(HAProxy)
+	case name == BaselineAppGate && r.Baseline == "":
+		return "it needs -baseline"
 	case isRouter && r.Routers == "", !isRouter && r.Hactl == "":
 		return "it needs -hactl and -routers: use make bench-gate"
 	}
@@ -84,21 +89,41 @@ func (r *Rig) startHAProxies(f *Front) error {
 
 // startInit starts the whole cluster when the first of its gates is wanted.
 func (r *Rig) startInit(ctx context.Context, name string) (*Front, error) {
-	if f := r.initFronts[name]; f != nil {
-		return f, nil
+	if r.initFronts == nil {
+		var err error
+		if r.initFronts, err = r.startGates(ctx, r.Hanode, r.Hactl, r.Dir); err != nil {
+			return nil, err
+		}
 	}
-	subnet := initdir.Subnet()
-	dir, err := initdir.Write(ctx, r.Hactl, r.Dir, "--hosts", subnet+"1", "--witness", subnet+"2", "--preset", "vllm", "--target", "http://"+r.engine)
+	return r.initFronts[name], nil
+}
+
+// startBaselineAppGate starts a cluster of its own.
+func (r *Rig) startBaselineAppGate(ctx context.Context) (*Front, error) {
+	hanode, hactl := filepath.Join(r.Baseline, "hanode"), filepath.Join(r.Baseline, "hactl")
+	fronts, err := r.startGates(ctx, hanode, hactl, filepath.Join(r.Dir, BaselineAppGate))
 	if err != nil {
 		return nil, err
 	}
-	r.initFronts = map[string]*Front{}
+	f := fronts[AppGate]
+	f.Name = BaselineAppGate
+	return f, nil
+}
+
+// startGates starts a cluster with its files below parent, and returns Init, Witness and AppGate.
+func (r *Rig) startGates(ctx context.Context, hanode, hactl, parent string) (map[string]*Front, error) {
+	subnet := initdir.Subnet()
+	dir, err := initdir.Write(ctx, hactl, parent, "--hosts", subnet+"1", "--witness", subnet+"2", "--preset", "vllm", "--target", "http://"+r.engine)
+	if err != nil {
+		return nil, err
+	}
+	fronts := map[string]*Front{}
 	for gate, ip := range map[string]string{Init: subnet + "1", Witness: subnet + "2", AppGate: subnet + "3"} {
 		f := &Front{Name: gate, Address: ip + initdir.GatePort, key: dir.Key}
 		args := []string{"gate", dir.Path("app-gate"), "--listen", f.Address}
 		if gate != AppGate {
 			f.client = &tls.Config{RootCAs: dir.Admin.RootCAs}
-			args = []string{"run", "--config", dir.Path(ip + "/hanode.yaml"), "--data-dir", filepath.Join(r.Dir, ip), "--nice", "0"}
+			args = []string{"run", "--config", dir.Path(ip + "/hanode.yaml"), "--data-dir", filepath.Join(parent, ip), "--nice", "0"}
 			if gate == Init { // one process has the gate and watches the engine
 				args = append(args, "--instance-kind", "vllm", "--instance-target", "http://"+r.engine)
 			}
@@ -106,13 +131,13 @@ func (r *Rig) startInit(ctx context.Context, name string) (*Front, error) {
 				f.Profiles, args = []string{ip + ":7101"}, append(args, "--pprof")
 			}
 		}
-		if err := r.run(f, r.Hanode, args...); err != nil {
+		if err := r.run(f, hanode, args...); err != nil {
 			return nil, err
 		}
-		r.initFronts[gate] = f
+		fronts[gate] = f
 	}
 	for _, gate := range []string{Witness, AppGate} {
-		r.initFronts[gate].procs = append(r.initFronts[gate].procs, r.initFronts[Init].procs...)
+		fronts[gate].procs = append(fronts[gate].procs, fronts[Init].procs...)
 	}
-	return r.initFronts[name], nil
+	return fronts, nil
 }

@@ -140,6 +140,8 @@ func (r *Rig) Start(ctx context.Context, name string) (*Front, error) {
 		}
 	case Init, Witness, AppGate:
 		f, err = r.startInit(ctx, name)
+	case BaselineAppGate:
+		f, err = r.startBaselineAppGate(ctx)
 	case routers.VLLM, routers.LiteLLM:
 		err = r.startRouter(f)
 	case HAProxyTLS, TwoHAProxies:
