@@ -145,6 +145,8 @@ type socket struct {
 	batch []byte
 	// paused makes Read time out at once, which TLS survives. It belongs to the reader.
 	paused bool
+	// reading belongs to the reader too.
+	reading readCall
 }
 
 func dialSocket(ctx context.Context, dialer *net.Dialer, address string) (net.Conn, error) {

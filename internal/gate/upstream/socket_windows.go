@@ -10,3 +10,6 @@ func (w *socket) read(p []byte) (int, error) {
 }
 
 func (w *socket) empty() bool { return true }
+
+// readCall needs no state here.
+type readCall struct{}
