@@ -170,22 +170,27 @@ func (s *Scanner) skipString(p []byte) (n int) {
 }
 
 // skipNumbers returns how many bytes at the start of p certainly have no bracket, brace, quote or
-// zero. A tensor is mostly such bytes, so it tests eight at a time.
-func skipNumbers(p []byte) (n int) {
-	const (
-		each = 0x0101010101010101
-		// letterBit is set in letters, brackets and braces, and in no digit or separator.
-		letterBit = 0x40 * each
-		highBit   = 0x80 * each
-	)
-	hasZero := func(word uint64) bool { return (word-each)&^word&highBit != 0 }
-	for ; n+8 <= len(p); n += 8 {
-		word := binary.LittleEndian.Uint64(p[n:])
-		if word&letterBit != 0 || hasZero(word) || hasZero(word^('"'*each)) {
-			break
-		}
+// zero. A tensor is mostly such bytes, so it tests many at a time.
+func skipNumbers(p []byte) int {
+	rest := p
+	for len(rest) >= 32 && notNumbers(rest)|notNumbers(rest[8:])|notNumbers(rest[16:])|notNumbers(rest[24:]) == 0 {
+		rest = rest[32:]
 	}
-	return n
+	for len(rest) >= 8 && notNumbers(rest) == 0 {
+		rest = rest[8:]
+	}
+	return len(p) - len(rest)
+}
+
+// notNumbers returns 0 if the first eight bytes of p are from 0x20 to 0x3f, which has the space, the
+// digits and the separators, and none is a quote.
+func notNumbers(p []byte) uint64 {
+	const each = 0x0101010101010101
+
+	// This swaps the quote with the space, so that the wanted bytes are from 0x21 to 0x3f. A larger
+	// one has one of the two highest bits set, and a smaller one has after the subtraction.
+	word := binary.LittleEndian.Uint64(p) ^ (('"' ^ ' ') * each)
+	return (word | (word - 0x21*each)) & (0xc0 * each)
 }
 
 const space = " \t\r\n"

@@ -88,7 +88,7 @@ func TestScanner_ReadsPastNumbersThatAreNotJSON(t *testing.T) {
 }
 
 func TestSkipNumbers_StopsBeforeEachDelimiter(t *testing.T) {
-	const numbers = "-0.125, 1024,\n\t33.5, 7, 6.000001"
+	const numbers = "-0.125, 1024, +33.5, 7, 6.000001, 0.5,0.25,0.125,-987654321"
 	if got := skipNumbers([]byte(numbers)); got != len(numbers)/8*8 {
 		t.Errorf("it skips %d bytes of %d", got, len(numbers))
 	}

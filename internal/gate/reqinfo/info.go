@@ -76,7 +76,12 @@ func New(method, serverPath string, hasBody bool) Info {
 // gets it.
 func (i *Info) SetBody(body []byte, f *Fields, server kinds.Kind) {
 	stream := f.values[fieldStream].parsed()
-	i.Pinned = f.pinned || f.Wide() && i.Dialect != nil || i.Stateful(body)
+	if f.IsObject() && i.Dialect == nil {
+		f.ignoreSequence = i.ModelSpecific
+		i.Pinned = f.pins() // the scan has searched the body already
+	} else {
+		i.Pinned = f.pinned || f.Wide() && i.Dialect != nil || i.Stateful(body)
+	}
 	i.Kept = true
 	// Stateful has validated the body.
 	i.Pinned = i.Pinned || !server.NoActingTools && i.HasActingTools(jsonscan.View(body))
