@@ -7,7 +7,6 @@ package buffer
 import (
 	"errors"
 	"io"
-	"math/bits"
 	"net/http"
 	"sync"
 	"sync/atomic"
@@ -206,13 +205,26 @@ func (b *Body) inMemory() bool { return !b.Spooled() && !b.Edited() }
 // -1.
 func (b *Body) Whole(length int64) ([]byte, bool) {
 	// It does not wait for Source, which has nothing more to return.
-	if b == nil || !b.inMemory() || b.lost.Load() || !b.Ended.Load() && b.buffered.Load() != length {
+	if !b.isWhole(length) {
 		return nil, false
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.Lent = true
 	return b.Kept, !b.lost.Load()
+}
+
+// View is Whole for a caller that is done with the bytes before the first attempt starts, so that
+// their buffer can be reused.
+func (b *Body) View(length int64) ([]byte, bool) {
+	if !b.isWhole(length) {
+		return nil, false
+	}
+	return b.Kept, true
+}
+
+func (b *Body) isWhole(length int64) bool {
+	return b != nil && b.inMemory() && !b.lost.Load() && (b.Ended.Load() || b.buffered.Load() == length)
 }
 
 // Broken reports whether the body is truncated or malformed.
@@ -316,9 +328,7 @@ func (b *Body) makeRoom(more int) bool {
 			want /= Growth
 		}
 	}
-	if !b.Lent && want > SmallBody && want <= 1<<maxPooled {
-		want = 1 << bits.Len64(uint64(want-1))
-	}
+	want, _ = b.sizeClass(want)
 	want = min(want, b.MaxBody)
 	for {
 		used := b.InUse.Load()
@@ -349,34 +359,4 @@ func (b *Body) drop() {
 	b.file.Load().close()
 	b.inFile = 0
 	b.InUse.Add(-b.Size.Swap(0))
-}
-
-// maxPooled is the size of the largest buffer that is reused, as a power of two: 4 MiB.
-const maxPooled = 22
-
-// bodyBuffers are indexed by the power of two of their size. Allocating and clearing a buffer takes
-// longer than sending it.
-var bodyBuffers [maxPooled + 1]sync.Pool
-
-// poolFor returns the pool for buffers of a size, or nil.
-func (b *Body) poolFor(size int) *sync.Pool {
-	if b.Lent || size <= SmallBody || size > 1<<maxPooled || size&(size-1) != 0 {
-		return nil
-	}
-	return &bodyBuffers[bits.Len(uint(size))-1]
-}
-
-func (b *Body) newBuffer(size int) []byte {
-	if pool := b.poolFor(size); pool != nil {
-		if buffer, ok := pool.Get().(*[]byte); ok {
-			return *buffer
-		}
-	}
-	return make([]byte, 0, size)
-}
-
-func (b *Body) recycle() {
-	if pool := b.poolFor(cap(b.Kept)); pool != nil {
-		pool.Put(new(b.Kept[:0]))
-	}
 }

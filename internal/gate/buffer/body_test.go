@@ -86,3 +86,43 @@ func (f funcReader) Read([]byte) (int, error) {
 	f()
 	return 0, io.EOF
 }
+
+func TestBody_ReusesOnlyWhatWasNotLent(t *testing.T) {
+	var budget atomic.Int64
+	read := func(text string) *buffer.Body {
+		b := &buffer.Body{
+			Source:   strings.NewReader(text),
+			Length:   int64(len(text)),
+			MaxBody:  32 << 20,
+			MaxInUse: 1 << 30,
+			InUse:    &budget,
+		}
+		b.ReadAll()
+		return b
+	}
+	send := func(b *buffer.Body) string {
+		attempt, _ := b.NewReader()
+		sent, _ := io.ReadAll(attempt)
+		b.Release()
+		return string(sent)
+	}
+
+	for _, size := range []int{buffer.SmallBody + 1, 100_000, 1 << 17, 1<<17 + 1, 1_200_000} {
+		first, second := strings.Repeat("a", size), strings.Repeat("b", size)
+		viewed := read(first)
+		if content, whole := viewed.View(viewed.Length); !whole || string(content) != first || viewed.Lent {
+			t.Errorf("%d bytes: the view has %d, whole %v, lent %v", size, len(content), whole, viewed.Lent)
+		}
+		if counted := budget.Load(); counted < int64(size) || counted > int64(size+size/4) {
+			t.Errorf("%d bytes count as %d", size, counted)
+		}
+		send(viewed)
+
+		lender := read(first)
+		lent, _ := lender.Whole(lender.Length)
+		send(lender)
+		if send(read(second)) != second || string(lent) != first {
+			t.Errorf("%d bytes: two bodies have shared a buffer", size)
+		}
+	}
+}

@@ -168,7 +168,8 @@ func (c *content) newBody(source io.Reader, length int64) *buffer.Body {
 		MaxInUse: call.MaxKept(),
 		InUse:    &c.shared.Kept,
 		Floor:    buffer.SmallBody,
-		Lent:     true,
+		// A prompt may outlive its request, and the checks of gRPC messages hold parts of the buffer.
+		Lent: !call.Info.Opaque() || call.GRPC,
 	}
 }
 

@@ -45,7 +45,7 @@ func (c *content) digest() string {
 	}
 
 	// Without its body, a slow upload is recognized only in its own retries.
-	body, whole := call.Body.Whole(call.Length)
+	body, whole := call.Body.View(call.Length)
 	if !whole {
 		body = []byte(call.ID)
 	}

@@ -49,13 +49,13 @@ func (c *content) inspect() *protocol.Failure {
 	}
 
 	// What does not fit in memory may go to the spool.
-	if _, whole := call.Body.Whole(call.Length); !whole {
+	if _, whole := call.Body.View(call.Length); !whole {
 		if failure := c.keepUpload(); failure != nil {
 			return failure
 		}
 	}
 
-	body, whole := call.Body.Whole(call.Length)
+	body, whole := call.Body.View(call.Length)
 	if storeNeedsBody && c.unreadable != nil {
 		return c.unreadable
 	}

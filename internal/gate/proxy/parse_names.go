@@ -297,7 +297,7 @@ func (c *content) checkReadable(h *head) *protocol.Failure {
 	if c.fields.Wide() && startsAsWideObject(call.Body.Kept) {
 		return protocol.BadRequest(errors.New("the request body must be JSON in UTF-8"))
 	}
-	if _, whole := call.Body.Whole(call.Length); !whole && !c.fields.IsObject() && h.isURLEncoded() {
+	if _, whole := call.Body.View(call.Length); !whole && !c.fields.IsObject() && h.isURLEncoded() {
 		return c.notBuffered(call.Body, "a URL-encoded form")
 	}
 	return nil
