@@ -30,6 +30,8 @@ type scriptedAttempt struct {
 	status *serverside.InstanceStatus
 	// blocks holds those headers back.
 	blocks bool
+	// dies ends the attempt at once, without a response.
+	dies bool
 	// It then finishes the stream, unless one of these is set.
 	crashes, hangs bool
 }
@@ -81,6 +83,9 @@ func (p *scriptedPool) server(status *atomic.Pointer[serverside.InstanceStatus])
 		}
 		number := p.attempts.Add(1)
 		attempt := p.script[min(int(number), len(p.script))-1]
+		if attempt.dies {
+			panic(http.ErrAbortHandler)
+		}
 		send := func(data string) {
 			_, _ = io.WriteString(w, "data: "+data+"\n\n")
 			_ = http.NewResponseController(w).Flush()
@@ -168,6 +173,7 @@ func TestStall_AStreamLeavesASecondServer(t *testing.T) {
 func TestStall_ARequestThatWasLostTwiceHasOneCopy(t *testing.T) {
 	var (
 		crashes = scriptedAttempt{crashes: true}
+		dies    = scriptedAttempt{dies: true}
 		hangs   = scriptedAttempt{hangs: true}
 		stalls  = scriptedAttempt{reads: 10 * time.Second, status: &stalledStatus}
 		reads   = scriptedAttempt{reads: 15 * time.Second}
@@ -179,6 +185,7 @@ func TestStall_ARequestThatWasLostTwiceHasOneCopy(t *testing.T) {
 	}{
 		"after one loss it is hedged":       {[]scriptedAttempt{crashes, stalls, reads}, 2},
 		"after two it moves, and only once": {[]scriptedAttempt{crashes, crashes, stalls, stalls}, 4},
+		"a lost hedge is the second loss":   {[]scriptedAttempt{crashes, stalls, dies, stalls, works}, 5},
 		"with output it is hedged again":    {[]scriptedAttempt{crashes, crashes, stalls, hangs, works}, 5},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -247,8 +247,9 @@ func (h *hedge) run(gate *Gate) {
 
 		// A draining server does not know if the first attempt has used up a retry meanwhile.
 		drained := failure.Kind == protocol.KindDrained || failure.Kind == protocol.KindYielded
-		if !drained {
-			gate.recordLoss(call, failure.Cause, noNewOutput) // the first attempt goes on in any case
+		mayRetry := !drained && gate.recordLoss(call, failure.Cause, noNewOutput)
+		if mayRetry && parent.needsSingleCopy(h.first, h.cause) {
+			h.finishRace() // the first attempt's server does not know that the request is confined now
 		}
 	}
 	call.End()
@@ -313,8 +314,7 @@ func (h *hedge) takeSlot() (target, bool) {
 	return h.call.member(node), true
 }
 
-// finishRace decides the race once the hedge has a response. It cancels the first attempt
-// if that is still waiting, and otherwise the hedge.
+// finishRace cancels the first attempt if that is still waiting, and otherwise the hedge.
 func (h *hedge) finishRace() {
 	parent := h.call.parent
 	stream, unlock := parent.lockWithStream()
