@@ -36,17 +36,21 @@ func (p *gatePlan) overload(ctx context.Context, fleet *front.Front, work string
 	if err := p.rig.Confine(fleet); err != nil {
 		return err
 	}
-	capacity, err := capacityOf(ctx, entry)
-	if err != nil {
+	cpuAtStart, startErr := fleet.CPU()
+	capacity, capacityErr := capacityOf(ctx, entry)
+	cpuBefore, beforeErr := fleet.CPU()
+	if err := errors.Join(startErr, capacityErr, beforeErr); err != nil {
 		return err
 	}
 
+	profiled := p.profile(ctx, fleet, fleet.Name+"-"+work)
 	watching, stop := context.WithCancel(ctx)
 	seen := make(chan fleetWatch, 1)
 	go func() { seen <- watchFleet(watching, fleet) }()
 	began := time.Now()
 	offered := entry.Offer(ctx, entry.Predict(200), overloadFactor*capacity, p.duration)
 	seconds := time.Since(began).Seconds()
+	cpuAfter, afterErr := fleet.CPU()
 	stop()
 	watch := <-seen
 
@@ -59,10 +63,16 @@ func (p *gatePlan) overload(ctx context.Context, fleet *front.Front, work string
 	}
 	describe("served", offered.Served)
 	describe("refused", offered.Refused)
+
+	// Unlike the rates, this holds if other programs take a part of the core.
+	normalCost := (cpuBefore - cpuAtStart).Seconds() / (capacity * capacityTime.Seconds())
+	cost := (cpuAfter - cpuBefore).Seconds() / float64(len(offered.Served))
+	fmt.Fprintf(p.progress, "  CPU time for each served request %.0f us, and %.0f us at the capacity (%.2f of it)\n",
+		cost*1e6, normalCost*1e6, normalCost/cost)
 	fmt.Fprintf(p.progress, "  failed %v, not sent %d\n", offered.Failed, offered.Unsent)
 	fmt.Fprintf(p.progress, "  most memory of all processes %.0f MiB, new leases %d, new Raft terms %d, problems %v\n",
 		watch.mostMiB, len(watch.epochs)-1, len(watch.terms)-1, watch.problems)
-	return errors.Join(watch.err, fleet.Exited())
+	return errors.Join(afterErr, watch.err, profiled(), fleet.Exited())
 }
 
 // capacityOf returns how many small requests per second a front serves to workers that wait for each.
