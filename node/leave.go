@@ -59,6 +59,9 @@ func (n *Node) leave(cause error) {
 	}
 	var balanced sync.WaitGroup
 	for group := range n.holders {
+		if reloading && n.gate != nil && n.gate.KeepsBalanced(group) {
+			continue
+		}
 		balanced.Go(func() { requests{gate: n.gate, group: group}.Withdraw(ctx, drain(group)) })
 	}
 	n.handOff(ctx, drain, reason)

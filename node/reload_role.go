@@ -105,7 +105,7 @@ const (
 // shareRunning tells the node's later processes about the requests that this one has at its servers.
 func (n *Node) shareRunning() {
 	for group := range n.holders {
-		if !n.keepsRole(group) {
+		if !n.keepsRole(group) && !n.gate.KeepsBalanced(group) {
 			continue
 		}
 		unanswered := 0

@@ -63,3 +63,19 @@ func TestReload_DrainsAnOnlyServerThatRestarts(t *testing.T) {
 		t.Errorf("the request started over: the new server has generated %v tokens", generated)
 	}
 }
+
+// The stream cannot be resumed, and the first process still relays it when the second reload begins.
+func TestReload_DrainsTheStreamsOfAnEarlierProcess(t *testing.T) {
+	t.Parallel()
+	r := startReloadableWith(t, options{size: 1, program: hanodePath}, "gate: {balance: spread, resume: off}")
+	r.drain(t, 200*time.Millisecond)
+	h := r.hosts[0]
+	stream := r.background(t, 4000) // 200 s
+	reloadNode(t, h, "")
+
+	r.write(t, h.id, strings.Replace(contentOf(t, r.dir, h.id), "[env,", "[env, CHANGED=1,", 1))
+	reloadNode(t, h, "did not finish or move")
+	if len(stream) > 0 {
+		t.Errorf("the stream has ended: %v", (<-stream).err)
+	}
+}

@@ -399,11 +399,12 @@ func (c *cluster) reload(server int) {
 	if old.Quiesce(reload.WithServersKept(c.ctx), func(string) time.Duration { return drainTimeout }, false) != nil {
 		return
 	}
-	oldGate := get(c, &n.gate)
 	n.startGate()
 	routes := func() *routing.Table { return get(c, &n.gate).Table([]string{group}, c.peersAt(n.peers)) }
 	old.Follow(routes())
-	oldGate.Withdraw(expired(), group)
+	if !old.KeepsBalanced(group) {
+		old.Withdraw(expired(), group)
+	}
 	c.tasks.Go(func() { _ = old.Retire(c.ctx, routes) })
 }
 

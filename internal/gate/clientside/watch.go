@@ -198,10 +198,12 @@ func (g *Gate) fallbackCheck() func(*exchange.Exchange) bool {
 func (g *Gate) checkMember(members *pool.Pool, server attempts.Server, running []*exchange.Attempt, now time.Time) {
 	silent := members.Silent(server.Node)
 	node := cmp.Or(server.Node, g.cfg.Node)
+	if server.Node == "" && g.cfg.Cluster.Following() {
+		node += protocol.SuccessorSuffix // after a reload, only the next process knows how the server is
+	}
 	report := members.Report(node)
-	remote := server.Node != ""
-	if remote {
-		members.PollRunning(server.Node, running, now)
+	if node != g.cfg.Node {
+		members.PollRunning(node, running, now)
 	}
 
 	// End the races that are no longer needed.

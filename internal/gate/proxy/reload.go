@@ -37,16 +37,19 @@ func (g *Gate) Retiring() bool { return g.shared.Cluster.Following() }
 
 // Quiesce keeps new requests from the local instances, and waits for the running ones to finish or
 // move. If a handover would still cut some, it returns the instances to service and fails, unless
-// force is set. Some requests that are not streamed keep running through the handover.
+// force is set. It does not wait for requests that keep running through the handover.
 func (g *Gate) Quiesce(ctx context.Context, timeout func(group string) time.Duration, force bool) error {
 	stuck, restore := g.server.Quiesce(ctx, timeout)
 	if force || stuck == 0 {
-		g.server.KeepUnstreamed()
 		return nil
 	}
 	restore()
 	return fmt.Errorf("running requests (%d) did not finish or move to another server within the drain timeout", stuck)
 }
+
+// KeepsBalanced reports, after Quiesce, whether the balanced requests at a group's local instance keep
+// running through the handover. The instance must then not be withdrawn.
+func (g *Gate) KeepsBalanced(group string) bool { return g.server.Server(group).KeepsBalanced() }
 
 // Retire is Shutdown after Follow. Meanwhile it polls routes, which may return nil, so that
 // the remaining requests follow changes in the cluster.

@@ -15,6 +15,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/hastate/hastate/internal/gate/balance"
 	"github.com/hastate/hastate/internal/gate/protocol"
 	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/gate/routing"
@@ -117,7 +118,7 @@ func TestQuiesce_SparesWhatCannotBeSentAgain(t *testing.T) {
 	}
 }
 
-func TestQuiesce_TheOnlyServerDoesNotWaitForWhatItKeeps(t *testing.T) {
+func TestQuiesce_DoesNotWaitForWhatItKeeps(t *testing.T) {
 	const work = 5 * time.Second
 	alone := []string{"n1"}
 	for name, c := range map[string]struct {
@@ -126,11 +127,12 @@ func TestQuiesce_TheOnlyServerDoesNotWaitForWhatItKeeps(t *testing.T) {
 		restarts   bool
 		waits      bool
 	}{
-		"a request that is kept":            {alone, "vllm", "{}", false, false},
-		"a server that restarts":            {alone, "vllm", "{}", true, true},
-		"a stream":                          {alone, "vllm", `{"stream":true}`, false, true},
-		"a server that shows no queue":      {alone, "openai", "{}", false, true},
-		"another server takes new requests": {[]string{"n1", "n2"}, "vllm", "{}", false, true},
+		"a request that is kept":       {alone, "vllm", "{}", false, false},
+		"a server that restarts":       {alone, "vllm", "{}", true, true},
+		"a stream":                     {alone, "vllm", `{"stream":true}`, false, false},
+		"a server with fixed slots":    {alone, "llamacpp", "{}", false, false},
+		"a server that shows no queue": {alone, "openai", "{}", false, true},
+		"one of two servers":           {[]string{"n1", "n2"}, "vllm", "{}", false, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -173,6 +175,59 @@ func TestQuiesce_TheOnlyServerDoesNotWaitForWhatItKeeps(t *testing.T) {
 				err := n.Gate.Quiesce(ctx, func(string) time.Duration { return 2 * work }, false)
 				if took := time.Since(began); err != nil || (took > time.Second) != c.waits {
 					t.Errorf("Quiesce returned %v after %v", err, took)
+				}
+			})
+		})
+	}
+}
+
+// The stream stays where it is, but still leaves when the next process drains its server.
+func TestRetire_ABalancedStreamStaysOnItsServer(t *testing.T) {
+	for _, entry := range []string{"n1", "n2"} {
+		t.Run("through "+entry, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				balanced := func(cfg *proxy.Config) {
+					cfg.Balance = proxy.BalanceSpill
+					cfg.Members = func(string) []string { return []string{"n1", "n2"} }
+					cfg.Instances[0].Kind = "vllm"
+					cfg.Instances[0].SurvivesDemotion = true
+					cfg.Instances[0].Status = func() serverside.InstanceStatus {
+						return serverside.InstanceStatus{Model: "v1", Steps: 7}
+					}
+				}
+				w := gatetest.NewWorld(t)
+				server := gatetest.NewHalfway(t, 12)
+				old := addReloadable(w, "n1", server, balanced)
+				other := addReloadable(w, "n2", gatetest.NewHalfway(t, 0), balanced)
+				w.SetStandbys("n2")
+				w.Serve(old, 7)
+				gatetest.UntilReports(t, w.Node(entry), 2, func(balance.Server) bool { return true })
+				mustStay := func(when string) {
+					wait.Elapse(2 * time.Second)
+					if running := old.Server().Count().Balanced; running != 1 {
+						t.Errorf("%s, the server has %d streams", when, running)
+					}
+				}
+
+				request := gatetest.Completion(gatetest.ChatPath, "")
+				got, err := gatetest.Interrupted(t, w.Node(entry), gatetest.ChatPath, request, func() {
+					mustStay("at first")
+					if err := old.Gate.Quiesce(reload.WithServersKept(t.Context()), shortDrain, false); err != nil {
+						t.Error(err)
+					}
+					mustStay("in the reload")
+
+					next := addReloadable(w, "n1", server, balanced)
+					w.Serve(next, 9)
+					old.Gate.Follow(next.Gate.Table([]string{"default"}, map[string]routing.Peer{
+						"n1": {Address: next.Address, Pass: next.Gate.Pass()},
+						"n2": {Address: other.Address, Pass: other.Gate.Pass()},
+					}))
+					mustStay("after the reload")
+					next.Gate.Withdraw(t.Context(), "default")
+				})
+				if err != nil || !strings.HasSuffix(got, "data: [DONE]\n\n") {
+					t.Errorf("%v after %s", err, got)
 				}
 			})
 		})

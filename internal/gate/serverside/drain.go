@@ -135,14 +135,23 @@ func (s *Server) AskToMove(ctx context.Context, gate, action string) (movable in
 
 // awaitBalanced waits until the server has no balanced attempts.
 func (s *Server) awaitBalanced(ctx context.Context) error {
-	return s.gate.cfg.Attempts.Wait(ctx, s.key(), func(count attempts.Count) bool { return count.Balanced == 0 })
+	return s.await(ctx, func(count attempts.Count) bool { return count.Balanced == 0 })
 }
 
 // awaitIdle waits at most timeout until the server has no attempts of any kind.
 func (s *Server) awaitIdle(ctx context.Context, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	return s.gate.cfg.Attempts.Wait(ctx, s.key(), func(count attempts.Count) bool { return count == attempts.Count{} })
+	return s.await(ctx, func(count attempts.Count) bool { return count == attempts.Count{} })
+}
+
+// await waits until the node's earlier processes have no balanced attempts at the server, and done
+// accepts the count of this one.
+func (s *Server) await(ctx context.Context, done func(attempts.Count) bool) error {
+	if err := retry.Poll(ctx, protocol.MovePoll, func() bool { return s.keptByEarlier() == 0 }); err != nil {
+		return err
+	}
+	return s.gate.cfg.Attempts.Wait(ctx, s.key(), done)
 }
 
 // Cordon keeps new balanced requests away until restore is called. It waits until the running ones

@@ -15,6 +15,7 @@ import (
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/upstream"
 	"github.com/hastate/hastate/internal/gate/warm"
+	"github.com/hastate/hastate/internal/reload"
 )
 
 // Gate is the server side of one gate. It has the model servers of this node.
@@ -30,6 +31,8 @@ type Gate struct {
 	appDrains appDrains
 	// quiesced is set while a reload keeps new requests from all leases.
 	quiesced atomic.Bool
+	// counts are shared with the node's other processes. Run sets them, and they may be nil.
+	counts atomic.Pointer[reload.SharedCounts]
 	// warmings counts the running warming requests from other gates.
 	warmings atomic.Int64
 	// crashChecks has the goroutines that confirm a crash and report it to other gates.
@@ -100,6 +103,7 @@ func (g *Gate) Server(group string) *Server { return g.servers[group] }
 
 // Run polls the servers and sends warming requests until ctx ends.
 func (g *Gate) Run(ctx context.Context) {
+	g.counts.Store(reload.CountsFromContext(ctx))
 	var tasks sync.WaitGroup
 	for _, server := range g.servers {
 		tasks.Go(func() { server.watchCapacity(ctx) })
@@ -116,6 +120,10 @@ func (g *Gate) Close() {
 		return g.warmings.Load() == 0
 	})
 	g.crashChecks.Wait()
+	for _, server := range g.servers {
+		server.keepsBalanced.Store(false)
+		server.shareKept() // the process may live on, as the parent of later ones
+	}
 	g.Transports.Close()
 }
 
@@ -126,6 +134,7 @@ func (g *Gate) Check(now time.Time) {
 	for _, server := range g.servers {
 		running := g.cfg.Attempts.At(server.key())
 		server.overtaken.update(server, running, now)
+		server.shareKept()
 		if len(running) == 0 {
 			continue
 		}

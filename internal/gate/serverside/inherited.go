@@ -3,7 +3,7 @@
 package serverside
 
 // inherited estimates the requests that the server had when this process began, as after a reload:
-// see Gate.KeepUnstreamed. Only the server's gauges show them. The estimates never grow.
+// see Server.KeepsBalanced. Only the server's gauges show them. The estimates never grow.
 type inherited struct {
 	// measured is set after the first reading.
 	measured bool

@@ -4,7 +4,6 @@ package serverside
 
 import (
 	"context"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -22,14 +21,18 @@ import (
 // timeout.
 //
 // If the next process takes up a server's role, the attempts under its lease need not end. They
-// pause until that process has the lease.
+// pause until that process has the lease. Balanced attempts need not even pause: see KeepsBalanced.
 func (g *Gate) Quiesce(ctx context.Context, timeout func(group string) time.Duration) (stuck int64, restore func()) {
 	var drains sync.WaitGroup
 	var wouldCut atomic.Int64
 	g.quiesced.Store(true)
 	for group, server := range g.servers {
-		server.slots.withdrawn.Add(1)
+		server.slots.cordoned.Add(1)
 		server.keepsRole.Store(reload.KeepsRoles(ctx) && server.SurvivesDemotion)
+		server.keepsBalanced.Store(reload.ServersKept(ctx) && server.canKeepBalanced())
+		if !server.KeepsBalanced() {
+			server.slots.withdrawn.Add(1)
+		}
 		drains.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, timeout(group))
 			defer cancel()
@@ -40,12 +43,48 @@ func (g *Gate) Quiesce(ctx context.Context, timeout func(group string) time.Dura
 			} else {
 				_ = server.Drain(ctx)
 			}
-			_ = server.awaitHandover(ctx)
+			if !server.KeepsBalanced() {
+				_ = server.awaitBalanced(ctx)
+			}
+			server.shareKept()
 			wouldCut.Add(int64(server.cutByReload()))
 		})
 	}
 	drains.Wait()
 	return wouldCut.Load(), g.endQuiesce
+}
+
+// KeepsBalanced reports whether the server's balanced attempts run on through a reload, for which
+// Quiesce has been called. This process then finishes them. s may be nil.
+func (s *Server) KeepsBalanced() bool { return s != nil && s.keepsBalanced.Load() }
+
+// canKeepBalanced reports whether the server has balanced attempts that could outlive this node.
+func (s *Server) canKeepBalanced() bool {
+	// The next process sees none of their output. So the server must show that work in its counters,
+	// and queue what it gets on top of it.
+	capacity := kinds.Of(s.Kind).Capacity
+	showsItsQueue := (capacity.LoadPath != "" || capacity.Fixed) && s.status().Steps > 0
+	return showsItsQueue && s.SurvivesDemotion && s.Count().Balanced+s.keptByEarlier() > 0
+}
+
+// keptName is the name under which a node's processes share how many balanced attempts they keep.
+func (s *Server) keptName() string { return "balanced/" + s.Group }
+
+// keptByEarlier counts the balanced attempts that the node's earlier processes have at the server.
+func (s *Server) keptByEarlier() int { return s.gate.counts.Load().Others(s.keptName()) }
+
+// shareKept updates this process's part of that count, so that a later drain waits for it.
+func (s *Server) shareKept() {
+	s.slots.mu.Lock()
+	defer s.slots.mu.Unlock()
+	kept := 0
+	if s.KeepsBalanced() {
+		kept = s.Count().Balanced
+	}
+	if kept != s.slots.sharedAsKept {
+		s.slots.sharedAsKept = kept
+		s.gate.counts.Load().Set(s.keptName(), kept)
+	}
 }
 
 // drainEngine is Drain for a server that keeps its role. It waits only for the work of an inference
@@ -67,6 +106,7 @@ func (s *Server) drainEngine(ctx context.Context) {
 			request := attempt.Request
 			isOwn := attempt.Kind() == attempts.Balanced && request.Info.DeclaredStateless && !request.Info.Generates
 			switch {
+			case isOwn && s.KeepsBalanced():
 			case isOwn && request.Answered.Load():
 				s.gate.cfg.Attempts.Detach(attempt) // no other server could continue it
 			case isOwn, hasEngine && attempt.Kind() == attempts.Leased && request.Info.NeedsEngine:
@@ -88,62 +128,29 @@ func (s *Server) lostRole() bool {
 	return holder != "" && holder != cfg.Node+protocol.SuccessorSuffix
 }
 
-// awaitHandover waits for the server's balanced attempts. If it is the only server, new requests are
-// held meanwhile. So if it keeps running, only the attempts that would not survive are waited for.
-func (s *Server) awaitHandover(ctx context.Context) error {
-	cfg := s.gate.cfg
-	isOther := func(node string) bool { return node != cfg.Node }
-	if !reload.ServersKept(ctx) || slices.ContainsFunc(cfg.Cluster.Members(s.Group), isOther) {
-		return s.awaitBalanced(ctx)
-	}
-
-	mustEnd := func(attempt *exchange.Attempt) bool {
-		return attempt.Kind() == attempts.Balanced && !s.outlivesReload(attempt)
-	}
-	return retry.Poll(ctx, protocol.MovePoll, func() bool {
-		return !slices.ContainsFunc(s.runningAttempts(), mustEnd) && s.cutByReload() == 0
-	})
-}
-
 // cutByReload counts the attempts whose clients a reload could give an error.
 func (s *Server) cutByReload() (cut int) {
-	event := exchange.Event{Event: attempts.Reloading, DryRun: true}
-	if !s.keepsRole.Load() {
-		return s.Raise(event)[attempts.Cut]
-	}
+	event := exchange.Event{Event: attempts.Reloading, DryRun: true, SurvivesDemotion: s.SurvivesDemotion}
 	for _, attempt := range s.runningAttempts() {
-		if attempt.Kind() == attempts.Balanced && attempt.Request.Owner.Handle(attempt, event) == attempts.Cut {
+		kind := attempt.Kind()
+		isKept := (kind == attempts.Leased && s.keepsRole.Load()) || (kind == attempts.Balanced && s.KeepsBalanced())
+		if !isKept && attempt.Request.Owner.Handle(attempt, event) == attempts.Cut {
 			cut++
 		}
 	}
-	return cut
-}
-
-// outlivesReload reports whether KeepUnstreamed keeps an attempt.
-func (s *Server) outlivesReload(attempt *exchange.Attempt) bool {
-	// The next process will not know of it. So the server must show it in its counters, and queue what
-	// it gets on top of it.
-	showsItsQueue := kinds.Of(s.Kind).Capacity.LoadPath != "" && s.status().Steps > 0
-	isUnstreamed := attempt.Kind() == attempts.Balanced && !attempt.Request.Info.Streams
-	return isUnstreamed && s.SurvivesDemotion && showsItsQueue
-}
-
-// KeepUnstreamed lets the balanced requests that are not streamed outlive a reload. On another
-// server they would have to start over. If the reload restarts their server, they still can.
-func (g *Gate) KeepUnstreamed() {
-	for _, server := range g.servers {
-		for _, attempt := range server.runningAttempts() {
-			if server.outlivesReload(attempt) {
-				g.cfg.Attempts.Detach(attempt)
-			}
-		}
+	if !s.KeepsBalanced() {
+		cut += s.keptByEarlier() // they have not moved, and only their process knows if they could start over
 	}
+	return cut
 }
 
 // endQuiesce returns the servers to service, and wakes the held requests.
 func (g *Gate) endQuiesce() {
 	for _, server := range g.servers {
-		server.slots.withdrawn.Add(-1)
+		server.slots.cordoned.Add(-1)
+		if !server.keepsBalanced.Swap(false) {
+			server.slots.withdrawn.Add(-1)
+		}
 	}
 	g.quiesced.Store(false)
 	g.cfg.Cluster.Notify()

@@ -120,6 +120,8 @@ type Server struct {
 
 	// keepsRole is set if the node's next process takes up the server's role: see Gate.Quiesce.
 	keepsRole atomic.Bool
+	// keepsBalanced is the result of KeepsBalanced.
+	keepsBalanced atomic.Bool
 
 	// reportedCapacity is the capacity that the server itself reports, or 0.
 	reportedCapacity atomic.Int64

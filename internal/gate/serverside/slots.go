@@ -19,9 +19,9 @@ import (
 // slots is the state with which the local server admits and measures balanced requests from all
 // gates.
 type slots struct {
-	// cordoned counts the calls of Cordon that are in effect.
+	// cordoned counts the calls of Cordon and Quiesce that are in effect.
 	cordoned atomic.Int64
-	// withdrawn counts the calls of Withdraw, Vacate and Quiesce that are in effect.
+	// withdrawn counts those of Withdraw and Vacate, and of a Quiesce that keeps no balanced attempts.
 	withdrawn atomic.Int64
 	// yielding is set while Vacate hurries.
 	yielding atomic.Bool
@@ -46,6 +46,8 @@ type slots struct {
 	unlimited int
 	// inherited are the requests from before a reload.
 	inherited inherited
+	// sharedAsKept is the count that shareKept has last published.
+	sharedAsKept int
 }
 
 // mixedMemory is how long a server's counts may still include requests for another model.
