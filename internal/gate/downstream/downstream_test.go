@@ -62,27 +62,6 @@ func TestLimited(t *testing.T) {
 	}
 }
 
-// A connection that is used is not closed to make room: its next request may be in transit.
-func TestCloseIdle_KeepsConnectionsInUse(t *testing.T) {
-	client, server := net.Pipe()
-	defer client.Close()
-	l, closed := newListener(nil, 1), false
-	conn := &Conn{Conn: server, leave: func() { closed = true }}
-	l.open[conn] = struct{}{}
-	for range 3 {
-		stateChanged(conn, http.StateActive)
-		stateChanged(conn, http.StateIdle)
-		l.closeIdle()
-		if closed {
-			t.Fatal("it is closed right after a request")
-		}
-	}
-	l.closeIdle()
-	if !closed {
-		t.Error("it stays open without a request")
-	}
-}
-
 func TestShutdown_AReloadKeepsTheConnectionOfALongResponse(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -6,7 +6,6 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"io"
 	"net"
 	"net/http"
 	"runtime"
@@ -47,11 +46,20 @@ type Conn struct {
 	// nanoseconds.
 	listening  context.Context
 	lingerTime atomic.Int64
-	state      atomic.Int32
-}
+	// stream is what net/http reads and writes: this connection, or TLS over it.
+	stream net.Conn
 
-// The states of a Conn: it has a request, it has none, or it has had none since the last closeIdle.
-const busy, idle, stillIdle = 0, 1, 2
+	// mu guards the fields below. It is held while the connection is dismissed.
+	mu sync.Mutex
+	// idle is set while the connection has no request.
+	idle bool
+	// idleChecks counts the calls of dismissIdle since it last had one, or was dismissed.
+	idleChecks int
+	// usesHTTP1 is set by its first HTTP/1 request.
+	usesHTTP1 bool
+	// dismissed is set once its client has been told that it ends.
+	dismissed bool
+}
 
 func newListener(l net.Listener, most int) *listener {
 	listening, stop := context.WithCancel(context.Background())
@@ -114,30 +122,6 @@ func (l *listener) full() bool {
 	return len(l.open) == cap(l.slots)
 }
 
-// closeIdle closes the connections that had no request since the last call. On others, a request
-// may be in transit.
-func (l *listener) closeIdle() {
-	var unused []*Conn
-	l.mu.Lock()
-	for a := range l.open {
-		if !a.state.CompareAndSwap(idle, stillIdle) && a.state.CompareAndSwap(stillIdle, busy) {
-			unused = append(unused, a)
-		}
-	}
-	l.mu.Unlock()
-	for _, a := range unused {
-		_ = a.Close()
-	}
-}
-
-func stateChanged(conn net.Conn, state http.ConnState) {
-	if a := accepted(conn); a != nil && state == http.StateIdle {
-		a.state.Store(idle)
-	} else if a != nil {
-		a.state.Store(busy)
-	}
-}
-
 // accepted returns the Conn below conn, or nil if another listener accepted it.
 func accepted(conn net.Conn) *Conn {
 	if secure, ok := conn.(*tls.Conn); ok {
@@ -162,7 +146,6 @@ func (a *Conn) Linger(limit time.Duration) { a.lingerTime.Store(int64(limit)) }
 func (a *Conn) Close() error {
 	defer a.leave()
 	if limit := a.lingerTime.Swap(0); limit > 0 {
-		a.state.Store(idle) // a crowded listener may close it
 		a.linger(time.Duration(limit))
 	}
 	return a.Conn.Close()
@@ -171,13 +154,28 @@ func (a *Conn) Close() error {
 // linger half-closes the connection and discards input until the client closes too (RFC 9112,
 // section 9.6). Closing with unread input sends a reset, which can destroy the response.
 func (a *Conn) linger(limit time.Duration) {
-	half, ok := a.Conn.(interface{ CloseWrite() error })
-	if !ok || half.CloseWrite() != nil || a.SetReadDeadline(time.Now().Add(limit)) != nil {
+	if !a.closeWrite() || a.SetReadDeadline(time.Now().Add(limit)) != nil {
 		return
 	}
 	defer context.AfterFunc(a.listening, func() { _ = a.SetReadDeadline(time.Now().Add(LastCall)) })() // on shutdown
-	// It ends at EOF, a reset or the deadline.
-	_, _ = io.Copy(io.Discard, a.Conn)
+
+	// It ends at EOF, a reset or the deadline. A crowded listener closes it once the input pauses.
+	a.mu.Lock()
+	a.dismissed = true
+	a.mu.Unlock()
+	input := make([]byte, 8<<10)
+	for {
+		a.setIdle(true)
+		if _, err := a.Read(input); err != nil {
+			return
+		}
+	}
+}
+
+// closeWrite half-closes the connection, and reports whether it could.
+func (a *Conn) closeWrite() bool {
+	half, ok := a.Conn.(interface{ CloseWrite() error })
+	return ok && half.CloseWrite() == nil
 }
 
 // Reset aborts the connection. That is the only way to mark a response without framing as

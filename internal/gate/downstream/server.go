@@ -41,6 +41,8 @@ type Server struct {
 	// Address may be nil. Connections is their limit, or 0 for a part of the open files limit.
 	Address     *vip.Address
 	Connections int
+	// Refusal has headers for the response to a request that meets the end of its idle connection.
+	Refusal http.Header
 
 	// Stopping is set by Shutdown.
 	Stopping atomic.Bool
@@ -62,14 +64,18 @@ func NewHTTP(handler http.Handler, idle time.Duration, log *slog.Logger) *http.S
 		MaxReceiveBufferPerStream: window, MaxReceiveBufferPerConnection: 16 * window,
 	}
 	return &http.Server{
-		Handler:     handler,
+		Handler:     unlessRefused(handler),
 		Protocols:   protocols,
 		IdleTimeout: idle,
 		HTTP2:       h2,
 		ErrorLog:    slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 		ConnState:   stateChanged,
 		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
-			return context.WithValue(ctx, connKey{}, accepted(c))
+			conn := accepted(c)
+			if conn != nil {
+				conn.stream = c
+			}
+			return context.WithValue(ctx, connKey{}, conn)
 		},
 	}
 }
@@ -88,7 +94,7 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 		clock.EveryAligned(ctx, 250*time.Millisecond, func() {
 			s.Full.Store(clients.full())
 			if clients.crowded() {
-				clients.closeIdle()
+				clients.dismissIdle(s.Refusal)
 				warning.Do(func() {
 					s.Log.Warn("the gate is near its connection limit; closing idle connections",
 						"limit", cap(clients.slots))

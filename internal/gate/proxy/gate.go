@@ -28,6 +28,7 @@ import (
 	"github.com/hastate/hastate/internal/gate/downstream"
 	"github.com/hastate/hastate/internal/gate/exchange"
 	"github.com/hastate/hastate/internal/gate/jobs"
+	"github.com/hastate/hastate/internal/gate/protocol"
 	"github.com/hastate/hastate/internal/gate/responses"
 	"github.com/hastate/hastate/internal/gate/routing"
 	"github.com/hastate/hastate/internal/gate/serverside"
@@ -202,12 +203,17 @@ func newFront(handler http.Handler, cfg *Config, requests func() int64) *downstr
 	server.TLSConfig = cfg.TLS
 	server.ReadHeaderTimeout = cfg.Limits.HeaderTime
 	server.MaxHeaderBytes = cfg.Limits.HeaderBytes
+
+	// The client may be another gate, which then knows that it can send the request again.
+	refusal := http.Header{protocol.HeaderOutcome: {protocol.OutcomeNotStarted}}
+	protocol.Busy("the gate is near its connection limit").Describe(refusal)
 	return &downstream.Server{
 		HTTP:        server,
 		Log:         cfg.Logger,
 		Requests:    requests,
 		Address:     cfg.VirtualAddress,
 		Connections: cfg.connections,
+		Refusal:     refusal,
 	}
 }
 
