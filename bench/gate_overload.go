@@ -15,6 +15,7 @@ import (
 
 	"github.com/hastate/hastate/bench/front"
 	"github.com/hastate/hastate/bench/loop"
+	"github.com/hastate/hastate/internal/base/retry"
 )
 
 // The kinds of work that overload a fleet: at its application gate, and at the gate of a host.
@@ -38,22 +39,31 @@ func (p *gatePlan) overload(ctx context.Context, fleet *front.Front, work string
 	}
 	cpuAtStart, startErr := fleet.CPU()
 	capacity, capacityErr := capacityOf(ctx, entry)
-	cpuBefore, beforeErr := fleet.CPU()
-	if err := errors.Join(startErr, capacityErr, beforeErr); err != nil {
+	cpuAtCapacity, cpuErr := fleet.CPU()
+	if err := errors.Join(startErr, capacityErr, cpuErr); err != nil {
 		return err
 	}
 
-	profiled := p.profile(ctx, fleet, fleet.Name+"-"+work)
 	watching, stop := context.WithCancel(ctx)
+	defer stop()
 	seen := make(chan fleetWatch, 1)
 	go func() { seen <- watchFleet(watching, fleet) }()
-	began := time.Now()
-	offered := entry.Offer(ctx, entry.Predict(200), overloadFactor*capacity, p.duration)
-	seconds := time.Since(began).Seconds()
+	from := time.Now().Add(p.warm)
+	to := from.Add(p.duration)
+	results := make(chan front.Offered, 1)
+	go func() { results <- entry.Offer(ctx, entry.Predict(200), overloadFactor*capacity, from, to) }()
+
+	// The clients end with ctx too.
+	_ = retry.Sleep(ctx, time.Until(from))
+	profiled := p.profile(ctx, fleet, fleet.Name+"-"+work)
+	cpuBefore, beforeErr := fleet.CPU()
+	_ = retry.Sleep(ctx, time.Until(to))
 	cpuAfter, afterErr := fleet.CPU()
+	offered := <-results
 	stop()
 	watch := <-seen
 
+	seconds := p.duration.Seconds()
 	fmt.Fprintf(p.progress, "%s, %s: capacity %.0f/s, for %.0f s\n", fleet.Name, work, capacity, seconds)
 	describe := func(name string, took []time.Duration) {
 		slices.Sort(took)
@@ -65,14 +75,14 @@ func (p *gatePlan) overload(ctx context.Context, fleet *front.Front, work string
 	describe("refused", offered.Refused)
 
 	// Unlike the rates, this holds if other programs take a part of the core.
-	normalCost := (cpuBefore - cpuAtStart).Seconds() / (capacity * capacityTime.Seconds())
+	normalCost := (cpuAtCapacity - cpuAtStart).Seconds() / (capacity * capacityTime.Seconds())
 	cost := (cpuAfter - cpuBefore).Seconds() / float64(len(offered.Served))
 	fmt.Fprintf(p.progress, "  CPU time for each served request %.0f us, and %.0f us at the capacity (%.2f of it)\n",
 		cost*1e6, normalCost*1e6, normalCost/cost)
 	fmt.Fprintf(p.progress, "  failed %v, not sent %d\n", offered.Failed, offered.Unsent)
 	fmt.Fprintf(p.progress, "  most memory of all processes %.0f MiB, new leases %d, new Raft terms %d, problems %v\n",
 		watch.mostMiB, len(watch.epochs)-1, len(watch.terms)-1, watch.problems)
-	return errors.Join(afterErr, watch.err, profiled(), fleet.Exited())
+	return errors.Join(ctx.Err(), beforeErr, afterErr, watch.err, profiled(), fleet.Exited())
 }
 
 // capacityOf returns how many small requests per second a front serves to workers that wait for each.

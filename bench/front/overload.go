@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -22,9 +23,13 @@ const (
 	offerTimeout = 30 * time.Second
 )
 
+// refusals are the statuses of a request that has not run. The first ends an idle connection.
+var refusals = []int{http.StatusRequestTimeout, http.StatusTooManyRequests, http.StatusServiceUnavailable}
+
 // Offered is what became of the requests of Offer.
 type Offered struct {
-	// Served has the durations of those with status 200, and Refused of those with 429 or 503.
+	// Served has the durations of those with status 200, and Refused of those with 408, 429 or 503.
+	// They have only the requests that ended in the measured time.
 	Served, Refused []time.Duration
 	// Failed counts all other results, by their error.
 	Failed map[string]int
@@ -32,15 +37,16 @@ type Offered struct {
 	Unsent int
 }
 
-// Offer sends requests at a rate for a duration, whether or not earlier ones have ended.
-func (f *Front) Offer(ctx context.Context, request Request, perSecond float64, duration time.Duration) Offered {
-	clients := &offering{front: f, request: request}
+// Offer sends requests at a rate, whether or not earlier ones have ended. It measures from one time to
+// another, and then stops.
+func (f *Front) Offer(ctx context.Context, request Request, perSecond float64, from, to time.Time) Offered {
+	clients := &offering{front: f, request: request, from: from, to: to}
 	clients.result.Failed = map[string]int{}
 
 	var running sync.WaitGroup
 	tick := time.NewTicker(offerTick)
 	defer tick.Stop()
-	for began, sent := time.Now(), 0; time.Since(began) < duration && ctx.Err() == nil; <-tick.C {
+	for began, sent := time.Now(), 0; time.Now().Before(to) && ctx.Err() == nil; <-tick.C {
 		for due := int(time.Since(began).Seconds() * perSecond); sent < due; sent++ {
 			if conn, ok := clients.take(); ok {
 				running.Go(func() { clients.ask(ctx, conn) })
@@ -58,7 +64,9 @@ func (f *Front) Offer(ctx context.Context, request Request, perSecond float64, d
 type offering struct {
 	front   *Front
 	request Request
-	dialing atomic.Int64
+	// from and to bound the measured time.
+	from, to time.Time
+	dialing  atomic.Int64
 
 	// mu guards the fields below.
 	mu sync.Mutex
@@ -120,13 +128,18 @@ func (o *offering) dial(ctx context.Context) (*Conn, error) {
 
 // record counts a result, and reports whether the connection can be used again. It needs mu.
 func (o *offering) record(took time.Duration, err error) bool {
+	measure := func(durations *[]time.Duration) {
+		if now := time.Now(); now.After(o.from) && now.Before(o.to) {
+			*durations = append(*durations, took)
+		}
+	}
 	refusal, responded := errors.AsType[*statusError](err)
 	switch {
 	case err == nil || errors.Is(err, errNotKept):
-		o.result.Served = append(o.result.Served, took)
+		measure(&o.result.Served)
 		return err == nil
-	case responded && (refusal.status == http.StatusTooManyRequests || refusal.status == http.StatusServiceUnavailable):
-		o.result.Refused = append(o.result.Refused, took)
+	case responded && slices.Contains(refusals, refusal.status):
+		measure(&o.result.Refused)
 		return !refusal.closes
 	}
 	for errors.Unwrap(err) != nil { // the cause has no port in it
