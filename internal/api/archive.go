@@ -3,31 +3,21 @@
 package api
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
 	"slices"
-	"time"
 
-	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/api/rpc"
-	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/primary/rollout"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-const (
-	// maxChunk bounds the bytes of one message of an archive.
-	maxChunk = 256 << 10
-	// archiveRate limits a download in bytes per second, so that writes do not queue behind its
-	// bursts.
-	archiveRate  = 440 << 20
-	archiveBurst = 8 * maxChunk
-)
+// maxChunk bounds the bytes of one message of an archive.
+const maxChunk = 256 << 10
 
 // SaveSnapshot sends the state of this node, once it reflects every write that
 // was acknowledged before the call.
@@ -36,24 +26,16 @@ func (x *clusterServer) SaveSnapshot(req *pb.SaveSnapshotRequest, stream pb.Clus
 	if _, err := x.s.read(ctx, req.GetLevel()); err != nil {
 		return err
 	}
-	return x.s.cfg.Snapshots.Save(ctx, newChunkWriter(stream))
+	return x.s.cfg.Snapshots.Save(ctx, chunkWriter{stream})
 }
 
-// chunkWriter sends what is written in messages, at archiveRate.
+// chunkWriter sends what is written in messages.
 type chunkWriter struct {
 	stream pb.ClusterService_SaveSnapshotServer
-	limit  *rate.Limiter
-}
-
-func newChunkWriter(stream pb.ClusterService_SaveSnapshotServer) chunkWriter {
-	return chunkWriter{stream, rate.NewLimiter(archiveRate, archiveBurst)}
 }
 
 func (w chunkWriter) Write(p []byte) (written int, err error) {
 	for part := range slices.Chunk(p, maxChunk) {
-		if ctx := w.stream.Context(); retry.Sleep(ctx, w.limit.ReserveN(time.Now(), len(part)).Delay()) != nil {
-			return written, context.Cause(ctx)
-		}
 		if err := w.stream.Send(&pb.SaveSnapshotResponse{Chunk: part}); err != nil {
 			return written, err
 		}

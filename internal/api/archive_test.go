@@ -8,11 +8,9 @@ import (
 	"io"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -84,33 +82,6 @@ func saving(c pb.ClusterServiceClient) (func() error, error) {
 			}
 		}
 	}, err
-}
-
-// discardingStream drops the chunks of a download.
-type discardingStream struct {
-	pb.ClusterService_SaveSnapshotServer
-}
-
-func (discardingStream) Context() context.Context            { return context.Background() }
-func (discardingStream) Send(*pb.SaveSnapshotResponse) error { return nil }
-
-// A download runs at archiveRate, and a pause earns it no more than one burst.
-func TestArchive_RateLimit(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		w, burst := newChunkWriter(discardingStream{}), make([]byte, archiveBurst)
-		for range 2 {
-			start := time.Now()
-			for range 1 + archiveRate/archiveBurst {
-				if _, err := w.Write(burst); err != nil {
-					t.Fatal(err)
-				}
-			}
-			if took := time.Since(start).Round(time.Millisecond); took != time.Second {
-				t.Errorf("one burst and the bytes of one second took %v", took)
-			}
-			wait.Elapse(time.Minute)
-		}
-	})
 }
 
 // TestArchive_StallsOnItsWay: a node that passes an archive on to the leader does not wait longer

@@ -56,7 +56,7 @@ type Archives struct {
 
 // Save writes an archive of the state as this node has applied it, and with the rest of its log
 // while no leader is known: it may be all that is left of the cluster.
-func (a *Archives) Save(_ context.Context, w io.Writer) (err error) {
+func (a *Archives) Save(ctx context.Context, w io.Writer) (err error) {
 	m := a.Dir.State
 	if a.hasMore() {
 		a.restoring.Lock()
@@ -72,7 +72,7 @@ func (a *Archives) Save(_ context.Context, w io.Writer) (err error) {
 		}()
 		m = survivor
 	}
-	return a.write(m, w)
+	return a.write(m, newYieldingWriter(ctx, w, m.Applied))
 }
 
 // write writes an archive of a state.
