@@ -5,18 +5,9 @@ package readindex
 import (
 	"context"
 	"sync"
-	"time"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/retry"
-)
-
-const (
-	// busyRound is how many requests in a round mean that many will be in the next: then
-	// it waits for them until busyPause after the beginning of the one before. A round
-	// costs every node some work, however many share it.
-	busyRound = 8
-	busyPause = time.Millisecond
 )
 
 // rounds lets requests share the work of finding an index. A request never
@@ -36,8 +27,6 @@ type round struct {
 	done  chan struct{}
 	index uint64
 	err   error
-	// shared counts the requests. Guarded by rounds.mu until the round begins.
-	shared int
 }
 
 func newRounds() *rounds { return &rounds{wake: make(chan struct{}, 1)} }
@@ -54,7 +43,6 @@ func (r *rounds) wait(ctx context.Context) (uint64, error) {
 		retry.Wake(r.wake)
 	}
 	mine := r.next
-	mine.shared++
 	r.mu.Unlock()
 	select {
 	case <-mine.done:
@@ -77,12 +65,8 @@ func (r *rounds) run(ctx context.Context, find func(context.Context) (uint64, er
 		now := r.next
 		r.next = nil
 		r.mu.Unlock()
-		begun := time.Now()
 		now.index, now.err = find(ctx)
 		close(now.done)
-		if now.shared >= busyRound {
-			_ = retry.Sleep(ctx, busyPause-time.Since(begun))
-		}
 	}
 }
 
