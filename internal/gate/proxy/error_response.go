@@ -180,10 +180,18 @@ func writeFailure(w http.ResponseWriter, r *http.Request, call *request, failure
 		return
 	}
 
-	header.Set("Content-Type", "application/json")
-	w.WriteHeader(failure.Status)
-	body := dialect.ErrorBody(r.URL.Path, failure.Status, message)
-	_, _ = w.Write(dialect.WithErrorCode(body, errorCode(failure))) // the client may have left
+	writeErrorBody(w, failure.Status, errorBody(r.URL.Path, failure, message))
+}
+
+// errorBody returns the JSON of a failure, in the format of the API at path.
+func errorBody(path string, failure *protocol.Failure, message string) []byte {
+	return dialect.WithErrorCode(dialect.ErrorBody(path, failure.Status, message), errorCode(failure))
+}
+
+func writeErrorBody(w http.ResponseWriter, status int, body []byte) {
+	w.Header().Set("Content-Type", "application/json")
+	w.WriteHeader(status)
+	_, _ = w.Write(body) // the client may have left
 }
 
 // errorCode returns the code that replaces the API's usual one, or "". Of another gate's failure, only

@@ -70,6 +70,8 @@ type Gate struct {
 	responses *responses.Store
 	// requests counts those in progress, without calls of protocol.Endpoints.
 	requests atomic.Int64
+	// lastShed is nil until a request is shed.
+	lastShed atomic.Pointer[encodedRefusal]
 	// lastJob has, by group, the time.Time of the last request about a job.
 	lastJob sync.Map
 }

@@ -58,11 +58,31 @@ func (g *Gate) shed(w http.ResponseWriter, r *http.Request, role exchange.Role) 
 	call := unrouted(r)
 	call.setFailureHeaders(w.Header(), failure)
 	allowOrigin(w.Header(), r)
-	writeFailure(w, r, call, failure)
+	if call.GRPC {
+		writeFailure(w, r, call, failure)
+	} else {
+		writeErrorBody(w, failure.Status, g.shedBody(r.URL.Path, failure))
+	}
 
 	if role == exchange.Client {
 		const isWork = true
 		g.shared.Traffic.CountEnding(traffic.Ending{Outcome: traffic.Refused, Reason: traffic.RefusedOverload}, isWork)
 		g.metrics.outcomes.Add(1, "", "", traffic.Refused, traffic.RefusedOverload)
 	}
+}
+
+// encodedRefusal is the body with which a gate sheds the requests for a path.
+type encodedRefusal struct {
+	path string
+	body []byte
+}
+
+// shedBody is errorBody for the failure of shed. A flood repeats its path, so the last one is kept.
+func (g *Gate) shedBody(path string, failure *protocol.Failure) []byte {
+	last := g.lastShed.Load()
+	if last == nil || last.path != path {
+		last = &encodedRefusal{path: path, body: errorBody(path, failure, failure.Reason)}
+		g.lastShed.Store(last)
+	}
+	return last.body
 }

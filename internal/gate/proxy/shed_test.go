@@ -63,6 +63,18 @@ func TestShed_TheClientGets429AtOnce(t *testing.T) {
 	})
 }
 
+func TestShed_EachAPIGetsItsOwnFormat(t *testing.T) {
+	eachEntry(t, func(string, string, http.ResponseWriter, *http.Request) {}, func(f *fleet) {
+		defer overload(f.nodes...)()
+		for _, path := range []string{"/v1/embeddings", "/v1/messages", "/v1/embeddings"} {
+			_, text := gatetest.Ask(f.t, f.entry, "POST", path, forChat, "Authorization", "Bearer all")
+			if hasCode := strings.Contains(text, `"code":"gate_overloaded"`); hasCode != (path == "/v1/embeddings") {
+				f.t.Errorf("%s got %s", path, text)
+			}
+		}
+	})
+}
+
 func TestShed_SparesOtherKeysAndSpreadsTheRetries(t *testing.T) {
 	eachEntry(t, func(string, string, http.ResponseWriter, *http.Request) {}, func(f *fleet) {
 		defer overload(f.nodes...)()
