@@ -150,7 +150,7 @@ func (p *Plan) gateKeys(l *layout) (string, error) {
 	}
 
 	p.KeyFile = ""
-	text := keysHeader
+	lines := []string{keysHeader}
 	inUse := p.before.clientKeys()
 	clientOfKey := map[string]string{}
 	for _, name := range slices.Sorted(maps.Keys(entries)) {
@@ -177,14 +177,14 @@ func (p *Plan) gateKeys(l *layout) (string, error) {
 				return "", at.item(i).errorf("this key is already listed for %s", other)
 			}
 			clientOfKey[key] = name
-			text += name + ": " + key + options + "\n"
+			lines = append(lines, name+": "+key+options+"\n")
 			p.offerKeyFile(file, entry)
 		}
 	}
 
 	p.warnOfDroppedDefaultKey(clientOfKey)
 	p.recordRemovedKeys(clientOfKey)
-	return text, nil
+	return strings.Join(lines, ""), nil
 }
 
 // errLastKeyRemoved refuses a file whose keys were all removed. It would get the default key, which

@@ -32,7 +32,14 @@ func (p position) key(name string) position {
 		return child
 	}
 
-	// Decoding resolves aliases and merge keys.
+	// Most keys stand in the mapping itself. Decoding it for each would take cubic time in all.
+	if value := valueOf(p.node, name); value != nil {
+		child.node = cmp.Or(value.Alias, value)
+		child.line = p.node.Content[keyIndex(p.node, name)].Line // a nested value starts on a later one
+		return child
+	}
+
+	// Decoding resolves merge keys.
 	var values map[string]yaml.Node
 	if err := p.node.Decode(&values); err != nil {
 		return child
@@ -40,13 +47,6 @@ func (p position) key(name string) position {
 	if value, ok := values[name]; ok {
 		child.node = cmp.Or(value.Alias, &value)
 		child.line = value.Line
-	}
-
-	// Prefer the key's own line, because a nested value starts on a later one.
-	for i := 0; i < len(p.node.Content); i += 2 {
-		if key := p.node.Content[i]; key.Value == name {
-			child.line = key.Line
-		}
 	}
 	return child
 }

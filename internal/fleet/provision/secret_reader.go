@@ -41,6 +41,8 @@ type secretReader struct {
 	before *state
 	// applied is Request.AppliedFile, or the zero value.
 	applied File
+	// hostKeys has the result of keysByClient for each host of the last run.
+	hostKeys []map[string][]string
 	// operator, guard and hostsOnly are from the Request.
 	operator  string
 	guard     bool
@@ -56,8 +58,13 @@ type secretReader struct {
 
 func (p *Plan) newSecretReader() *secretReader {
 	applied, _, _ := parseFile(FleetFile, []byte(p.request.AppliedFile)) // it may be unknown
+	var hostKeys []map[string][]string
+	for _, host := range p.before.Hosts {
+		hostKeys = append(hostKeys, keysByClient(host.Files[GateKeysFile]))
+	}
 	return &secretReader{
 		applied:   applied,
+		hostKeys:  hostKeys,
 		dir:       p.dir,
 		before:    &p.before,
 		operator:  cmp.Or(p.request.Operator, adminName),
@@ -162,8 +169,8 @@ func (r *secretReader) warnings() []string {
 func (r *secretReader) installedKey(client string, item secret) string {
 	listed := r.applied.Keys[client].Keys
 	index := slices.Index(listed, item)
-	for _, host := range r.before.Hosts {
-		if keys := keysByClient(host.Files[GateKeysFile])[client]; index >= 0 && len(keys) == len(listed) {
+	for _, byClient := range r.hostKeys {
+		if keys := byClient[client]; index >= 0 && len(keys) == len(listed) {
 			return keys[index]
 		}
 	}

@@ -41,3 +41,27 @@ func TestPlan_Size(t *testing.T) {
 		}
 	}
 }
+
+// A client's key must not cost a pass over all keys, in fleet.yaml or in the hosts' files.
+func TestPlan_WorkGrowsNoFasterThanTheKeys(t *testing.T) {
+	allocations := func(clients int) float64 {
+		var text strings.Builder
+		text.WriteString(twoModels + "keys:\n")
+		for i := range clients {
+			fmt.Fprintf(&text, "  team-%d: sk-%032d\n", i, i)
+		}
+		dir := memdir.New(t)
+		apply(t, dir, text.String())
+		return testing.AllocsPerRun(1, func() {
+			if _, err := NewPlan(Request{Dir: dir, AppliedFile: text.String()}); err != nil {
+				t.Fatal(err)
+			}
+		})
+	}
+
+	few := allocations(1)
+	perKey := (allocations(201) - few) / 200
+	if perKey > 200 {
+		t.Errorf("each of 200 further keys takes %.0f allocations, want at most 200", perKey)
+	}
+}
