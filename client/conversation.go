@@ -65,7 +65,7 @@ type ConversationInfo struct {
 // Conversations lists the conversations whose IDs start with prefix. The first error ends the list.
 func (s *Sessions) Conversations(ctx context.Context, prefix string) iter.Seq2[ConversationInfo, error] {
 	return func(yield func(ConversationInfo, error) bool) {
-		for session, err := range s.List(ctx, ListOptions{Prefix: headPrefix + prefix, PageSize: 1000}) {
+		for session, err := range s.List(ctx, ListOptions{Prefix: headPrefix + prefix}) {
 			var h head
 			if err == nil {
 				h, err = parseHead(session)
@@ -137,6 +137,7 @@ func (c *Conversation) last(ctx context.Context, h head, n int) ([][]byte, error
 // read returns the last n items, and the bytes that precede them in their first chunk.
 func (c *Conversation) read(ctx context.Context, h head, n int) (items [][]byte, rest []byte, err error) {
 	next := h.chunks()
+	chunks := chunkReader{sessions: c.s, head: h}
 	take := func(size int) ([]byte, error) {
 		if size > next*chunkBytes+len(rest) {
 			return nil, errIncomplete
@@ -145,15 +146,11 @@ func (c *Conversation) read(ctx context.Context, h head, n int) (items [][]byte,
 		for size > 0 {
 			if len(rest) == 0 {
 				next--
-				chunk, err := c.s.Get(ctx, h.chunkID(next), 0)
+				expected := size + (n-len(items)-1)*(h.Bytes/h.Items)
+				rest, err = chunks.read(ctx, next, expected)
 				if err != nil {
 					return nil, err
 				}
-				want := min(chunkBytes, h.Bytes-next*chunkBytes)
-				if len(chunk.GetValue()) < want {
-					return nil, errIncomplete
-				}
-				rest = chunk.GetValue()[:want]
 			}
 			part := min(size, len(rest))
 			copy(out[size-part:], rest[len(rest)-part:])

@@ -3,6 +3,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"iter"
@@ -14,11 +15,14 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
+// maxPageSize is the most sessions that a node sends at once. It sends fewer if they are large.
+const maxPageSize = 1000
+
 // ListOptions choose what List returns.
 type ListOptions struct {
 	// Prefix of the ids.
 	Prefix string
-	// PageSize is how many are asked for at once; 0: the node's default.
+	// PageSize is how many are asked for at once; 0: 1,000, which is the most.
 	PageSize uint32
 	// KeysOnly leaves out the values.
 	KeysOnly bool
@@ -33,6 +37,7 @@ func (s *Sessions) List(ctx context.Context, o ListOptions) iter.Seq2[*pb.Sessio
 
 // Find is List for the sessions that have all of the labels.
 func (s *Sessions) Find(ctx context.Context, labels map[string]string, o ListOptions) iter.Seq2[*pb.Session, error] {
+	o.PageSize = cmp.Or(o.PageSize, maxPageSize)
 	ask := func(ctx context.Context, service pb.SessionServiceClient, token string) (sessionPage, error) {
 		if len(labels) == 0 {
 			return service.List(ctx, &pb.ListRequest{

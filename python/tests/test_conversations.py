@@ -8,6 +8,7 @@ import uuid
 from base64 import b64decode
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from unittest import mock
 
 import pytest
 from cluster import PATIENCE, ROOT, Cluster, hactl, wait_for
@@ -71,6 +72,23 @@ def test_acts_like_a_list(sessions):
         chat.append(bytes(15 << 20))
     chat.clear()
     assert list(sessions.list()) == []
+
+
+def test_a_long_read_takes_few_requests(sessions, monkeypatch):
+    chat, items = hastate.Conversation(sessions, "c"), [random.randbytes(2000) for _ in range(1300)]  # 40 chunks
+    chat.append(*items)
+    calls, gets = mock.Mock(wraps=sessions._pool.call), mock.Mock(wraps=sessions._pool.pipe)
+    monkeypatch.setattr(sessions._pool, "call", calls)
+    monkeypatch.setattr(sessions._pool, "pipe", gets)
+
+    assert chat.items() == items
+    assert (calls.call_count, gets.call_count) == (4, 2)  # the head is read twice
+    assert chat.items(last=40) == items[-40:]
+    assert (calls.call_count, gets.call_count) == (4, 6)
+
+    sessions.delete(next(sessions.list("conv-data/", keys_only=True)).id)
+    with pytest.raises(hastate.Error, match="was deleted"):
+        chat.items()
 
 
 def test_concurrent_appends(sessions):

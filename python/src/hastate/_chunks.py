@@ -20,6 +20,7 @@ MAX_BYTES, MAX_APPEND_BYTES, MAX_ID_BYTES, MAX_BATCH_OPS = 32 << 20, 15 << 20, 2
 CHUNK_BYTES = 64 << 10
 LENGTH_BYTES = 4  # follows each item, so that items can be read from the end
 BATCH_BYTES = 4 * CHUNK_BYTES  # of new chunks in one log entry
+LIST_ABOVE = 4 * CHUNK_BYTES  # a list may bring up to nine chunks more than a reader needs
 RENEW_CHUNKS = 32  # in one log entry
 STAGED_TTL_MS = MIN_GRACE_MS = 600_000
 KEEP_TTL_MS = 50 * 365 * 86_400_000  # stands for no TTL, because a touch cannot remove one
@@ -98,6 +99,34 @@ def now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
+class ChunkReader:
+    """Reads a conversation's chunks, newest first."""
+
+    def __init__(self, sessions: SessionOperations, head: Head, deadline: float) -> None:
+        self._sessions = sessions
+        self._head = head
+        self._deadline = deadline
+        self._listed: dict[str, bytes] = {}
+
+    def read(self, index: int, expected: int) -> Steps[memoryview]:
+        """Returns the conversation's bytes in a chunk. The caller needs about `expected`, from its end backward."""
+        value = yield from self._fetch(self._head.chunk_id(index), expected)
+        want = min(CHUNK_BYTES, self._head.bytes - index * CHUNK_BYTES)
+        if len(value) < want:
+            raise Mismatch
+        return memoryview(value)[:want]
+
+    def _fetch(self, id: str, expected: int) -> Steps[bytes]:
+        """Spares a long read most round trips: one list has the ten chunks whose IDs differ in the last digit."""
+        if id in self._listed:
+            return self._listed[id]
+        if expected <= LIST_ABOVE:
+            chunk = yield from self._sessions._fetch(id, self._deadline)
+            return chunk.value if chunk else b""
+        self._listed = yield from self._sessions._fetch_values(id[:-1], self._deadline)
+        return self._listed.get(id, b"")
+
+
 class Attempt:
     """One try of an operation, based on one version of the head."""
 
@@ -141,6 +170,8 @@ class Attempt:
     def read(self, count: int) -> Steps[tuple[list[bytes], bytes]]:
         """Returns the last items, and the bytes that precede them in their first chunk."""
         index, rest = self.head.chunks, memoryview(b"")
+        chunks = ChunkReader(self.sessions, self.head, self.deadline)
+        items: list[bytes] = []
 
         def take(size: int) -> Steps[bytes]:
             nonlocal index, rest
@@ -148,16 +179,12 @@ class Attempt:
             while size:
                 if not rest:
                     index -= 1
-                    chunk = yield from self.sessions._fetch(self.head.chunk_id(index), self.deadline)
-                    want = min(CHUNK_BYTES, self.head.bytes - index * CHUNK_BYTES)
-                    rest = memoryview(chunk.value if chunk else b"")[:want]
-                    if len(rest) < want:
-                        raise Mismatch
+                    expected = size + (count - len(items) - 1) * (self.head.bytes // self.head.items)
+                    rest = yield from chunks.read(index, expected)
                 parts.append(rest[-size:])
                 rest, size = rest[:-size], size - len(parts[-1])
             return b"".join(reversed(parts))
 
-        items = []
         for _ in range(count):
             length = int.from_bytes((yield from take(LENGTH_BYTES)), "big")
             items.append((yield from take(length)))

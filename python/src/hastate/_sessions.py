@@ -175,6 +175,17 @@ class SessionOperations:
             return None
         return result.get.session
 
+    def _fetch_values(self, prefix: str, deadline: float) -> Steps[dict[str, bytes]]:
+        """Returns the values of the few sessions that have a prefix, by ID."""
+        request = pb.ListRequest(group=self.group, prefix=prefix)
+        values: dict[str, bytes] = {}
+        while True:
+            page = yield from self._pool.call("SessionService/List", request, pb.ListResponse, deadline)
+            values |= {session.id: session.value for session in page.sessions}
+            if not page.next_page_token:
+                return values
+            request.page_token = page.next_page_token
+
     def _list(
         self,
         prefix: str = "",
