@@ -5,11 +5,11 @@ package main
 import (
 	"bytes"
 	"encoding/json"
+	"encoding/json/jsontext"
 	"fmt"
 	"io"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"go.yaml.in/yaml/v3"
 	"google.golang.org/protobuf/encoding/protojson"
@@ -92,45 +92,55 @@ func marshal(msg proto.Message) ([]byte, error) {
 	return raw, nil
 }
 
-// forYAML escapes what JSON has in its strings as it is, and what YAML refuses or
-// takes for the end of a line.
-func forYAML(raw []byte) []byte {
-	var out []byte
-	for _, r := range string(raw) {
-		switch {
-		case r == '\u2028', r == '\u2029', r == '\ufeff', r == '\ufffe', r == '\uffff', r >= 0x7f && r < 0xa0:
-			out = fmt.Appendf(out, `\u%04x`, r)
-		default:
-			out = utf8.AppendRune(out, r)
-		}
-	}
-	return out
-}
-
 // writeYAML writes JSON as YAML with the fields in their order.
 func writeYAML(w io.Writer, raw []byte) error {
-	var doc yaml.Node
-	if err := yaml.Unmarshal(forYAML(raw), &doc); err != nil {
+	doc, err := readNode(jsontext.NewDecoder(bytes.NewBuffer(raw)))
+	if err != nil {
 		return err
 	}
-	blockStyle(&doc)
 	enc := yaml.NewEncoder(w)
 	enc.SetIndent(2)
-	if err := enc.Encode(&doc); err != nil {
+	if err := enc.Encode(doc); err != nil {
 		return err
 	}
 	return enc.Close()
 }
 
-// blockStyle takes JSON's style off, but from strings of which the encoder would make
-// blocks, since it makes some that nobody can read. Escapes, too, are valid only in double quotes.
-func blockStyle(n *yaml.Node) {
-	if len(n.Content) > 0 || n.Kind == yaml.ScalarNode && !strings.ContainsFunc(n.Value, isUnsafe) {
-		n.Style = 0
+// readNode reads one JSON value. The YAML parser could do so too, but takes several times as long.
+func readNode(decoder *jsontext.Decoder) (*yaml.Node, error) {
+	token, err := decoder.ReadToken()
+	if err != nil {
+		return nil, err
 	}
-	for _, child := range n.Content {
-		blockStyle(child)
+	node := &yaml.Node{Kind: yaml.ScalarNode}
+	switch token.Kind() {
+	case '{':
+		node.Kind = yaml.MappingNode
+	case '[':
+		node.Kind = yaml.SequenceNode
+	case '"':
+		node.Tag = "!!str"
+		node.Value = token.String()
+		// The encoder would make blocks, some of which nobody can read. Escapes, too, are valid only
+		// in double quotes.
+		if strings.ContainsFunc(node.Value, isUnsafe) {
+			node.Style = yaml.DoubleQuotedStyle
+		}
+		return node, nil
+	default:
+		node.Value = token.String()
+		return node, nil
 	}
+
+	for decoder.PeekKind() != '}' && decoder.PeekKind() != ']' {
+		child, err := readNode(decoder)
+		if err != nil {
+			return nil, err
+		}
+		node.Content = append(node.Content, child)
+	}
+	_, err = decoder.ReadToken()
+	return node, err
 }
 
 // stamp shows a wall clock of the history.

@@ -91,8 +91,9 @@ type yamlListWriter struct {
 	begun bool
 }
 
-// yamlBlock is how many sessions are converted at once. The encoder needs some 40 kB for each.
-const yamlBlock = 16
+// yamlBlock is how many sessions are converted at once. The encoder keeps all events of a document,
+// so larger blocks are slower.
+const yamlBlock = 4
 
 func (w *yamlListWriter) write(sessions []*pb.Session) error {
 	for block := range slices.Chunk(sessions, yamlBlock) {

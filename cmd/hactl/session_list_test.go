@@ -6,6 +6,8 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -101,6 +103,22 @@ func TestListWriter_StreamsEveryFormat(t *testing.T) {
 		if isTable && (strings.Count(text, "\n") != listPageSize+11 || strings.Count(text, "SESSION") != 1) {
 			t.Errorf("%s has %d lines", format, strings.Count(text, "\n"))
 		}
+	}
+}
+
+func TestListWriter_YAMLIsNotParsedOnItsWayOut(t *testing.T) {
+	session := &pb.Session{Group: "g", Id: "a", Value: make([]byte, 300), Labels: map[string]string{"user": "7"}}
+	sessions := slices.Repeat([]*pb.Session{session}, 100)
+	w := (&app{format: formatYAML, out: io.Discard}).newListWriter(false)
+
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	err := w.write(sessions)
+	runtime.ReadMemStats(&after)
+
+	// The encoder needs about 30 kB, and a parser would add 7 kB.
+	if each := (after.TotalAlloc - before.TotalAlloc) / 100; err != nil || each > 34_000 {
+		t.Errorf("%d bytes are allocated for each session, want at most 34,000; error: %v", each, err)
 	}
 }
 

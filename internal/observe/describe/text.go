@@ -46,25 +46,36 @@ func Model(m *pb.ModelRef) string {
 // IsUnsafe reports whether a terminal or browser would act on r instead of showing it: control
 // characters, bidirectional overrides, and line separators.
 func IsUnsafe(r rune) bool {
-	return unicode.In(r, unicode.Cc, unicode.Bidi_Control, unicode.Zl, unicode.Zp)
+	if r <= unicode.MaxLatin1 { // nearly all output, for which the tables are too slow
+		return unicode.IsControl(r)
+	}
+	return unicode.In(r, unicode.Bidi_Control, unicode.Zl, unicode.Zp)
 }
 
 // Escape writes unsafe characters other than newline and tab as \uXXXX, and bytes that are not
 // UTF-8 as \xXX. JSON and double-quoted YAML strings keep their value.
 func Escape(text string) string {
 	var b strings.Builder
-	for len(text) > 0 {
-		r, size := utf8.DecodeRuneInString(text)
+	copied := 0 // b stands for the text up to here
+	for i, r := range text {
+		var escaped string
 		switch {
-		case r == utf8.RuneError && size == 1:
-			fmt.Fprintf(&b, `\x%02x`, text[0])
+		case r == utf8.RuneError && !strings.HasPrefix(text[i:], string(utf8.RuneError)):
+			escaped = fmt.Sprintf(`\x%02x`, text[i])
 		case r != '\n' && r != '\t' && IsUnsafe(r):
-			fmt.Fprintf(&b, `\u%04x`, r)
+			escaped = fmt.Sprintf(`\u%04x`, r)
 		default:
-			b.WriteString(text[:size])
+			continue
 		}
-		text = text[size:]
+		_, size := utf8.DecodeRuneInString(text[i:])
+		b.WriteString(text[copied:i])
+		b.WriteString(escaped)
+		copied = i + size
 	}
+	if copied == 0 {
+		return text
+	}
+	b.WriteString(text[copied:])
 	return b.String()
 }
 
