@@ -293,6 +293,11 @@ bench-list: ## what hactl and etcdctl take to list a million sessions; ARGS="-ke
 	@go build -o bin/ ./cmd/hanode ./cmd/hactl && go build -C bench -o ../bin/bench . && \
 		go build -C bench -o ../bin/etcdctl go.etcd.io/etcd/etcdctl/v3 && bin/bench list $(ARGS)
 
+.PHONY: bench-features
+bench-features: ## time each feature through Go, Python, HTTP, hactl and the dashboard; ARGS="-sizes small,large -parts sessions"
+	@go build -o bin/ ./cmd/hanode ./cmd/hactl && go build -C bench -o ../bin/bench . && python=$$(python/scripts/environment.sh) && \
+		PYTHONPATH=$(CURDIR)/python/src $(SCRIPTED)/isolated.sh bin/bench features -python "$$python" $(ARGS)
+
 site-drill: ## as root: measure a second site 50 ms away, lose the main site, recover and move back; ARGS
 	go build -tags chaos -o bin/drill/ ./cmd/hanode ./cmd/hactl ./testcluster/chaos ./testcluster/sitedrill
 	bin/drill/sitedrill -bin bin/drill $(ARGS)

@@ -14,7 +14,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"time"
 
 	"github.com/hastate/hastate/bench/report"
 	"github.com/hastate/hastate/bench/system"
@@ -160,7 +159,7 @@ func (p listPlan) list(cmd *exec.Cmd, path string) (cost listCost, err error) {
 	if err := cmd.Start(); err != nil {
 		return cost, err
 	}
-	cost.PeakMB = peakMB(cmd.Process.Pid)
+	cost.PeakMB = system.FollowPeakMB(cmd.Process.Pid)
 	if err := cmd.Wait(); err != nil {
 		return cost, fmt.Errorf("%w: %s", err, &stderr)
 	}
@@ -180,21 +179,4 @@ func (p listPlan) list(cmd *exec.Cmd, path string) (cost listCost, err error) {
 		return cost, fmt.Errorf("it has listed %d of %d keys before: %w", listed, p.keys, err)
 	}
 	return cost, nil
-}
-
-// peakMB follows the high-water mark of a process until it ends. The one in its resource usage would
-// include that of this process, which has forked it.
-func peakMB(pid int) (peak float64) {
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for {
-		status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid)) // the field is missing then
-		_, field, _ := bytes.Cut(status, []byte("VmHWM:"))
-		var kib float64
-		if _, err := fmt.Sscan(string(field), &kib); err != nil {
-			return peak
-		}
-		peak = kib * 1024 / 1e6
-		<-tick.C
-	}
 }

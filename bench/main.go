@@ -11,6 +11,7 @@
 // With survival it counts the requests that stock SDKs lose during faults.
 // With fleet it compares the cost of many servers with that of three nodes.
 // With list it compares what hactl and etcdctl take to list many keys.
+// With features it times each feature through each interface.
 package main
 
 import (
@@ -29,6 +30,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/hastate/hastate/bench/features"
 	"github.com/hastate/hastate/bench/front"
 	"github.com/hastate/hastate/bench/limit"
 	"github.com/hastate/hastate/bench/report"
@@ -41,7 +43,7 @@ import (
 const exitUsage = 2
 
 // verbs are those for people.
-const verbs = failoverVerb + ", " + gateVerb + ", " + firstTokenVerb + ", " + fallbackVerb + ", " + balanceVerb + ", " + survivalVerb + ", " + fleetVerb + ", " + listVerb + " and " + plotVerb
+const verbs = failoverVerb + ", " + gateVerb + ", " + firstTokenVerb + ", " + fallbackVerb + ", " + balanceVerb + ", " + survivalVerb + ", " + fleetVerb + ", " + listVerb + ", " + featuresVerb + " and " + plotVerb
 
 // legend stands between the table and the line of JSON.
 const legend = `server us: processor time of all nodes together for one operation.
@@ -61,6 +63,8 @@ func main() {
 			os.Exit(front.BareProxyMain(os.Args[2:]))
 		case front.EngineVerb:
 			os.Exit(front.EngineMain(os.Args[2:]))
+		case features.ServerVerb:
+			os.Exit(features.ServerMain(os.Args[2:]))
 		}
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -87,6 +91,8 @@ func main() {
 		code = runFleet(ctx, rest, os.Stdout, os.Stderr)
 	case listVerb:
 		code = runList(ctx, rest, os.Stdout, os.Stderr)
+	case featuresVerb:
+		code = runFeatures(ctx, rest, os.Stdout, os.Stderr)
 	case plotVerb:
 		code = runPlot(rest, os.Stdout, os.Stderr)
 	case modelVerb:
