@@ -62,7 +62,8 @@ type Crash struct {
 	Node string
 	// New is set if the request had only just begun there.
 	New bool
-	// StartedLast is set if no other confined request has started there since.
+	// StartedLast is set if no other confined request has started there since, and no other server has
+	// crashed with a new suspect, which would have moved there.
 	StartedLast bool
 	// Overloaded is set if moved requests had given the server more than it has ever survived.
 	Overloaded bool
@@ -123,6 +124,21 @@ type Suspects struct {
 	records map[string]SuspectRecord
 	// foundAt is when it last got the record of a cause.
 	foundAt time.Time
+	// firstCrashAt is when it last got a request's first crash, by the node of that crash.
+	firstCrashAt map[string]time.Time
+}
+
+// HasNewSuspect reports whether another server than a node's has had a request's first crash after a
+// point in time.
+func (t *Suspects) HasNewSuspect(node string, since time.Time) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for other, at := range t.firstCrashAt {
+		if other != node && at.After(since) {
+			return true
+		}
+	}
+	return false
 }
 
 // FoundCauseSince reports whether a request was found to crash servers after a point in time.
@@ -165,6 +181,10 @@ func (t *Suspects) Put(r SuspectRecord, now time.Time) {
 	}
 	if t.records == nil {
 		t.records = map[string]SuspectRecord{}
+		t.firstCrashAt = map[string]time.Time{}
+	}
+	if len(r.Nodes) == 1 {
+		t.firstCrashAt[r.Nodes[0]] = now
 	}
 	if len(t.records) < maxRecords {
 		t.records[r.ID] = r

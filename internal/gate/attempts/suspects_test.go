@@ -78,3 +78,24 @@ func TestRecord_ConfinesARequest(t *testing.T) {
 		}
 	}
 }
+
+func TestSuspects_ANewSuspectIsAFirstCrashElsewhere(t *testing.T) {
+	began := time.Now()
+	later := began.Add(time.Second)
+	for name, test := range map[string]struct {
+		nodes []string
+		at    time.Time
+		want  bool
+	}{
+		"elsewhere":      {[]string{"n2"}, later, true},
+		"here":           {[]string{"n1"}, later, false},
+		"earlier":        {[]string{"n2"}, began.Add(-time.Second), false},
+		"a second crash": {[]string{"n2", "n3"}, later, false},
+	} {
+		var table Suspects
+		table.Put(SuspectRecord{ID: "a", Nodes: test.nodes, Expires: test.at.Add(SuspectTTL)}, test.at)
+		if got := table.HasNewSuspect("n1", began); got != test.want {
+			t.Errorf("%s: got %v", name, got)
+		}
+	}
+}

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/gate/attempts"
 	"github.com/hastate/hastate/internal/gate/balance"
 	"github.com/hastate/hastate/internal/gate/proxy"
 	"github.com/hastate/hastate/internal/gate/serverside"
@@ -307,6 +308,47 @@ func TestCrashGuard_ConfinedRequestsStartInTurns(t *testing.T) {
 				wait.Elapse(time.Minute)
 				want(queued) // the second copy waits for the end of the first
 			})
+		})
+	}
+}
+
+func TestCrashGuard_ANewSuspectSparesTheConfinedRequest(t *testing.T) {
+	for _, hasNewSuspect := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			crashed := make(chan struct{})
+			var isDown atomic.Bool
+			server := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				_, _ = io.Copy(io.Discard, r.Body)
+				if isDown.Load() {
+					w.WriteHeader(http.StatusServiceUnavailable)
+				} else if r.URL.Path == gatetest.ChatPath {
+					<-crashed
+					panic(http.ErrAbortHandler)
+				}
+			})
+			w := gatetest.NewWorld(t)
+			node := w.Add("n1", server, gatetest.InferenceGroup)
+			w.Serve(node, 7)
+			send := func() {
+				gatetest.Visit(t, node).Send(gatetest.RawRequest("POST", gatetest.ChatPath, "{}"))
+				wait.Elapse(time.Second)
+			}
+			send()
+			node.Server().SuspectAllRequests()
+			send() // this copy is confined
+
+			began := time.Now()
+			if hasNewSuspect {
+				record := attempts.SuspectRecord{ID: "other"}.With(attempts.Crash{Node: "n2"}, began)
+				node.Shared.Suspects.Put(record, began)
+			}
+			wait.Elapse(time.Second)
+			isDown.Store(true)
+			close(crashed)
+			wait.Elapse(time.Second)
+			if isBlamed := node.Shared.Suspects.FoundCauseSince(began); isBlamed == hasNewSuspect {
+				t.Errorf("with a new suspect: %v; the confined request is blamed: %v", hasNewSuspect, isBlamed)
+			}
 		})
 	}
 }

@@ -93,10 +93,12 @@ func (v *Visit) partInCrash() (crash attempts.Crash, counts bool) {
 	}
 	state.graceUntil = now.Add(crashGrace)
 
+	cfg := v.server.gate.cfg
+	isLatest := v.crash.startedLast || state.latest == v
 	return attempts.Crash{
-		Node:        v.server.gate.cfg.Node,
+		Node:        cfg.Node,
 		New:         v.hasJustBegun(now),
-		StartedLast: v.crash.startedLast || state.latest == v,
+		StartedLast: isLatest && !cfg.Suspects.HasNewSuspect(cfg.Node, v.crash.startedAt),
 		Overloaded:  state.load.wasOverloaded,
 	}, true
 }
